@@ -1,11 +1,11 @@
 """Administration over HTTP, with the paths, bodies and status codes of Pulsar's v2 REST API.
 
-Each endpoint is a `Route` object in a table. Its handler only converts names and units, and calls
+Each endpoint is a handler below `@ROUTES.add`. It only converts names and units, and calls
 `broker.service.administration` to do the work.
 
 Modules, in reading order:
 
-- `route`: the classes for an endpoint and for a parsed request
+- `route`: that decorator, and the classes for an endpoint and for a parsed request
 - `routes`: the table of all routes
 - `api`: adds the API to the HTTP server, and loads it on first use
 - `serving`: matches, parses and runs a request

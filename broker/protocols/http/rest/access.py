@@ -7,12 +7,14 @@ from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.paging import PageInfo, PageQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.access_values import AccessQuestion
 from magnetar.errors import ResourceNotFound
 
+ROUTES: Final = RouteTable()
 ACCESS: Final = "/admin/v2/access"
 TENANT_ACCESS: Final = "/admin/v2/tenants/{tenant}/access"
+SCOPES: Final = {"the cluster": ACCESS, "a tenant": TENANT_ACCESS}
 
 
 class TokenExpiry(Model):
@@ -117,33 +119,45 @@ class RefusedClient(Model):
     enforced: bool
 
 
+@ROUTES.add("GET", f"{ACCESS}/revoked", "access.list")
 async def _revoked(call: Call) -> dict[str, TokenExpiry]:
+    """List the revoked tokens by id."""
     found = await call.administration.access.revoked_tokens()
     return {one.token_id: TokenExpiry(expires_ms=one.expires_ms) for one in found}
 
 
+@ROUTES.add("PUT", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", query=TokenExpiry)
 async def _revoke(call: Call) -> None:
+    """Revoke a token."""
     await call.administration.access.revoke_token(call.path["tokenId"], call.query.expires_ms)
 
 
+@ROUTES.add("DELETE", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke")
 async def _restore(call: Call) -> None:
+    """Restore a revoked token."""
     token_id, revoked = call.path["tokenId"], await _revoked(call)
     await call.administration.access.restore_token(token_id)  # also validates the id
     if token_id.strip().lower() not in revoked:
         raise ResourceNotFound(f"token {token_id} is not revoked; check its id")
 
 
+@ROUTES.add("GET", "{scope}/refused", "access.refusals", scopes=SCOPES)
 async def _refused(call: Call) -> list[RefusedClient]:
+    """List the clients that were refused in {scope}, or would be refused in enforce mode."""
     found = await call.administration.access.refusals(call.path.get("tenant", ""))
     return [RefusedClient(**asdict(one)) for one in found]
 
 
+@ROUTES.add("GET", "{scope}/roles", "permissions.list", scopes=SCOPES, query=PageQuery)
 async def _roles(call: Call) -> RolePage:
+    """List the stored users and the roles with permissions in {scope}."""
     roles = call.administration.access.roles
     return RolePage(**asdict(await roles.list(call.path.get("tenant", ""), call.query.request())))
 
 
+@ROUTES.add("GET", "{scope}/permissions", "permissions.list", scopes=SCOPES, query=NamedUser)
 async def _permissions(call: Call) -> RoleAccess:
+    """List the permissions that apply to a user in {scope}."""
     found = await call.administration.access.roles.get(call.path.get("tenant", ""), call.query.user)
     held = [
         HeldPermission(place=x.place, holder=x.holder, direct=x.direct, description=str(x))
@@ -152,7 +166,9 @@ async def _permissions(call: Call) -> RoleAccess:
     return RoleAccess(summary=RoleSummary(**asdict(found.summary)), permissions=held)
 
 
+@ROUTES.add("GET", f"{TENANT_ACCESS}/explanation", "permissions.list", query=UserQuestion)
 async def _explain(call: Call) -> AccessExplanation:
+    """Say why a user may or may not do something in a tenant."""
     query = call.query
     question = AccessQuestion(**{name: getattr(query, name) for name in Question.model_fields})
     groups = [one for one in query.member_of.split(",") if one]
@@ -160,72 +176,3 @@ async def _explain(call: Call) -> AccessExplanation:
         call.path["tenant"], query.user, question, groups, query.host
     )
     return AccessExplanation(**asdict(found))
-
-
-def _role_routes(path: str, where: str) -> tuple[Route, ...]:
-    return (
-        Route(
-            "GET",
-            f"{path}/refused",
-            "access.refusals",
-            f"List the clients that were refused {where}, or would be refused in enforce mode",
-            _refused,
-            response=list[RefusedClient],
-        ),
-        Route(
-            "GET",
-            f"{path}/roles",
-            "permissions.list",
-            f"List the stored users and the roles with permissions {where}",
-            _roles,
-            response=RolePage,
-            query=PageQuery,
-        ),
-        Route(
-            "GET",
-            f"{path}/permissions",
-            "permissions.list",
-            f"List the permissions that apply to a user {where}",
-            _permissions,
-            response=RoleAccess,
-            query=NamedUser,
-        ),
-    )
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        f"{ACCESS}/revoked",
-        "access.list",
-        "List the revoked tokens by id",
-        _revoked,
-        response=dict[str, TokenExpiry],
-    ),
-    Route(
-        "PUT",
-        f"{ACCESS}/revoked/{{tokenId}}",
-        "access.revoke",
-        "Revoke a token",
-        _revoke,
-        query=TokenExpiry,
-    ),
-    Route(
-        "DELETE",
-        f"{ACCESS}/revoked/{{tokenId}}",
-        "access.revoke",
-        "Restore a revoked token",
-        _restore,
-    ),
-    *_role_routes(ACCESS, "in the cluster"),
-    *_role_routes(TENANT_ACCESS, "in a tenant"),
-    Route(
-        "GET",
-        f"{TENANT_ACCESS}/explanation",
-        "permissions.list",
-        "Say why a user may or may not do something in a tenant",
-        _explain,
-        response=AccessExplanation,
-        query=UserQuestion,
-    ),
-)

@@ -8,10 +8,11 @@ from typing import Final
 from pydantic import ConfigDict
 
 from broker.protocols.http.rest.models import ListOf, Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.errors import InvalidArgument
 
+ROUTES: Final = RouteTable()
 ACLS: Final = "/admin/v2/namespaces/{tenant}/{namespace}/acls"
 PATTERNS: Final = "/admin/v2/namespaces/{tenant}/{namespace}/patternPermissions"
 
@@ -54,81 +55,47 @@ class RolePatterns(Model):
     read: str
 
 
+@ROUTES.add("GET", PATTERNS, "permissions.list")
 async def _list_patterns(call: Call) -> dict[str, RolePatterns]:
+    """List the pattern permissions of a namespace."""
     return {
         one.role: RolePatterns(configure=one.configure, write=one.write, read=one.read)
         for one in await call.administration.pattern_permissions.list(call.namespace)
     }
 
 
+@ROUTES.add("PUT", PATTERNS + "/{role}", "permissions.set", body=RolePatterns)
 async def _set_patterns(call: Call) -> None:
+    """Replace a role's pattern permission."""
     permission = PatternPermission(call.path["role"], **dict(call.body))
     await call.administration.pattern_permissions.set(call.namespace, permission)
 
 
+@ROUTES.add("DELETE", PATTERNS + "/{role}", "permissions.set")
 async def _delete_patterns(call: Call) -> None:
+    """Delete a role's pattern permission."""
     await call.administration.pattern_permissions.delete(call.namespace, call.path["role"])
 
 
+@ROUTES.add("GET", ACLS, "acls.list", query=AclQuery)
 async def _list(call: Call) -> list[AclBinding]:
+    """List the ACLs of a namespace."""
     found = await call.administration.acls.list(call.namespace, AclFilter(**dict(call.query)))
     return [AclBinding(**asdict(one)) for one in found]
 
 
+@ROUTES.add("POST", ACLS, "acls.set", body=ListOf[AclBinding])
 async def _create(call: Call) -> None:
+    """Create ACLs."""
     await call.administration.acls.create(call.namespace, [Acl(**dict(x)) for x in call.body])
 
 
+@ROUTES.add("DELETE", ACLS, "acls.set", query=AclQuery)
 async def _delete(call: Call) -> list[AclBinding]:
+    """Delete the ACLs that match a filter, and return them."""
     if (wanted := AclFilter(**dict(call.query))) == AclFilter():
         raise InvalidArgument(
             "no filter is given; add one, or patternType=match to delete all ACLs"
         )
     found = await call.administration.acls.delete(call.namespace, wanted)
     return [AclBinding(**asdict(one)) for one in found]
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        ACLS,
-        "acls.list",
-        "List the ACLs of a namespace",
-        _list,
-        response=list[AclBinding],
-        query=AclQuery,
-    ),
-    Route("POST", ACLS, "acls.set", "Create ACLs", _create, body=ListOf[AclBinding]),
-    Route(
-        "DELETE",
-        ACLS,
-        "acls.set",
-        "Delete the ACLs that match a filter, and return them",
-        _delete,
-        response=list[AclBinding],
-        query=AclQuery,
-    ),
-    Route(
-        "GET",
-        PATTERNS,
-        "permissions.list",
-        "List the pattern permissions of a namespace",
-        _list_patterns,
-        response=dict[str, RolePatterns],
-    ),
-    Route(
-        "PUT",
-        PATTERNS + "/{role}",
-        "permissions.set",
-        "Replace a role's pattern permission",
-        _set_patterns,
-        body=RolePatterns,
-    ),
-    Route(
-        "DELETE",
-        PATTERNS + "/{role}",
-        "permissions.set",
-        "Delete a role's pattern permission",
-        _delete_patterns,
-    ),
-)

@@ -6,10 +6,11 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Final
 
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.errors import SubscriptionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 
+ROUTES: Final = RouteTable()
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
 
 
@@ -40,14 +41,24 @@ async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
                 yield topic, name
 
 
+@ROUTES.add("PUT", f"{NAMESPACE}/unload", "topics.unload")
 async def _unload(call: Call) -> None:
+    """Unload all topics of a namespace."""
     async for topic in _topics(call):
         if TopicName.parse(topic).persistent:
             with contextlib.suppress(TopicNotFound):
                 await call.administration.topics.topics.unload(topic)
 
 
+@ROUTES.add("POST", f"{NAMESPACE}/clearBacklog", "subscriptions.clear_backlog")
+@ROUTES.add(
+    "POST",
+    f"{NAMESPACE}/clearBacklog/{{subscription}}",
+    "subscriptions.clear_backlog",
+    summary="Clear the backlog of one subscription on all topics of a namespace",
+)
 async def _clear(call: Call) -> None:
+    """Clear the backlog of all subscriptions in a namespace."""
     async for topic, subscription in _subscriptions(call):
         try:
             await call.administration.topics.subscriptions.clear_backlog(topic, subscription)
@@ -55,41 +66,11 @@ async def _clear(call: Call) -> None:
             continue
 
 
+@ROUTES.add("POST", f"{NAMESPACE}/unsubscribe/{{subscription}}", "subscriptions.delete")
 async def _unsubscribe(call: Call) -> None:
+    """Delete a subscription from all topics of a namespace."""
     async for topic, subscription in _subscriptions(call):
         try:
             await call.administration.topics.subscriptions.delete(topic, subscription)
         except (SubscriptionNotFound, TopicNotFound):
             continue
-
-
-ROUTES: Final = (
-    Route(
-        "PUT",
-        f"{NAMESPACE}/unload",
-        "topics.unload",
-        "Unload all topics of a namespace",
-        _unload,
-    ),
-    Route(
-        "POST",
-        f"{NAMESPACE}/clearBacklog",
-        "subscriptions.clear_backlog",
-        "Clear the backlog of all subscriptions in a namespace",
-        _clear,
-    ),
-    Route(
-        "POST",
-        f"{NAMESPACE}/clearBacklog/{{subscription}}",
-        "subscriptions.clear_backlog",
-        "Clear the backlog of one subscription on all topics of a namespace",
-        _clear,
-    ),
-    Route(
-        "POST",
-        f"{NAMESPACE}/unsubscribe/{{subscription}}",
-        "subscriptions.delete",
-        "Delete a subscription from all topics of a namespace",
-        _unsubscribe,
-    ),
-)

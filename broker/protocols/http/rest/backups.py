@@ -7,7 +7,9 @@ from http import HTTPStatus
 from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
+
+ROUTES: Final = RouteTable()
 
 
 class BackupOptions(Model):
@@ -99,86 +101,53 @@ class TopicRestore(Model):
     error: str
 
 
+@ROUTES.add(
+    "POST",
+    "/admin/v2/backups/restore",
+    "backups.restore",
+    body=RestoreOptions,
+    in_use=HTTPStatus.CONFLICT,
+)
 async def _restore(call: Call) -> TopicRestore:
+    """Start to restore one topic."""
     return TopicRestore(
         **asdict(await call.administration.backups.restore_topic(**dict(call.body)))
     )
 
 
+@ROUTES.add("GET", "/admin/v2/backups/restore", "backups.list")
 async def _restore_status(call: Call) -> TopicRestore:
+    """Get the progress or the result of the last restore of a topic."""
     return TopicRestore(**asdict(await call.administration.backups.restore_status()))
 
 
+@ROUTES.add("GET", "/admin/v2/backups", "backups.list")
 async def _list(call: Call) -> BackupList:
+    """List the cluster's backups in the store."""
     return BackupList(**asdict(await call.administration.backups.list()))
 
 
+@ROUTES.add(
+    "POST",
+    "/admin/v2/backups",
+    "backups.start",
+    body=BackupOptions | None,
+    in_use=HTTPStatus.CONFLICT,
+)
 async def _start(call: Call) -> BackupRun:
+    """Start a backup."""
     options = call.body or BackupOptions()
     run = await call.administration.backups.start(full=options.full, keep=options.keep)
     return BackupRun(**asdict(run))
 
 
+@ROUTES.add("GET", "/admin/v2/backups/status", "backups.list")
 async def _status(call: Call) -> BackupStatus:
+    """Get the progress or the result of the last backup."""
     return BackupStatus(**asdict(await call.administration.backups.status()))
 
 
+@ROUTES.add("POST", "/admin/v2/backups/cancel", "backups.cancel", query=BackupChoice)
 async def _cancel(call: Call) -> BackupRun:
+    """Ask the running backup to stop."""
     return BackupRun(**asdict(await call.administration.backups.cancel(call.query.backup_id)))
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/backups",
-        "backups.list",
-        "List the cluster's backups in the store",
-        _list,
-        response=BackupList,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/backups",
-        "backups.start",
-        "Start a backup",
-        _start,
-        response=BackupRun,
-        body=BackupOptions | None,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/backups/status",
-        "backups.list",
-        "Get the progress or the result of the last backup",
-        _status,
-        response=BackupStatus,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/backups/cancel",
-        "backups.cancel",
-        "Ask the running backup to stop",
-        _cancel,
-        response=BackupRun,
-        query=BackupChoice,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/backups/restore",
-        "backups.restore",
-        "Start to restore one topic",
-        _restore,
-        response=TopicRestore,
-        body=RestoreOptions,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/backups/restore",
-        "backups.list",
-        "Get the progress or the result of the last restore of a topic",
-        _restore_status,
-        response=TopicRestore,
-    ),
-)

@@ -8,10 +8,11 @@ from pydantic import Field
 
 from broker.protocols.http.rest.fields import ANY_VALUE, Defaults
 from broker.protocols.http.rest.models import Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.protocols.http.rest.urls import urls_of
 from magnetar.errors import InvalidArgument, ResourceNotFound
 
+ROUTES: Final = RouteTable()
 CLUSTER: Final = "/admin/v2/clusters/{cluster}"
 
 
@@ -74,11 +75,15 @@ def check_own_name(call: Call) -> None:
         raise ResourceNotFound(f"wrong cluster name {name}: this cluster is called {own_name}")
 
 
+@ROUTES.add("GET", "/admin/v2/clusters", "cluster.get")
 async def cluster_names(call: Call) -> list[str]:
+    """List this cluster, followed by its peers."""
     return [one.name for one in await call.administration.clusters.list()]
 
 
+@ROUTES.add("GET", CLUSTER, "cluster.get")
 async def _cluster(call: Call) -> Cluster:
+    """Get the URLs of a cluster."""
     for one in await call.administration.clusters.list():
         if one.name == call.path["cluster"] and not one.local:
             return Cluster(
@@ -118,19 +123,32 @@ def _fields(peer: Peer) -> dict[str, str]:
     return {name: value for name, value in given.items() if value is not None}
 
 
+@ROUTES.add("PUT", CLUSTER, "clusters.change", body=Peer)
 async def _create(call: Call) -> None:
+    """Register a peer."""
     await call.administration.clusters.create(call.path["cluster"], _fields(call.body))
 
 
+@ROUTES.add("POST", CLUSTER, "clusters.change", body=Peer)
 async def _update(call: Call) -> None:
+    """Change the connection settings of a peer."""
     await call.administration.clusters.update(call.path["cluster"], _fields(call.body))
 
 
+@ROUTES.add("DELETE", CLUSTER, "clusters.change")
 async def _delete(call: Call) -> None:
+    """Remove a peer."""
     await call.administration.clusters.delete(call.path["cluster"])
 
 
+@ROUTES.add(
+    "POST",
+    "/admin/v2/namespaces/{tenant}/{namespace}/failover",
+    "clusters.failover",
+    query=FailoverTarget,
+)
 async def _fail_over(call: Call) -> FailoverStep:
+    """Run the next step of a failover."""
     status = await call.administration.failover.step(
         call.namespace, call.query.to, force=call.query.force
     )
@@ -140,35 +158,3 @@ async def _fail_over(call: Call) -> FailoverStep:
         warnings=[*status.warnings],
         complete_until={one.cluster: one.complete_until_ms for one in status.origins},
     )
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/clusters",
-        "cluster.get",
-        "List this cluster, followed by its peers",
-        cluster_names,
-        response=list[str],
-    ),
-    Route("GET", CLUSTER, "cluster.get", "Get the URLs of a cluster", _cluster, response=Cluster),
-    Route("PUT", CLUSTER, "clusters.change", "Register a peer", _create, body=Peer),
-    Route(
-        "POST",
-        CLUSTER,
-        "clusters.change",
-        "Change the connection settings of a peer",
-        _update,
-        body=Peer,
-    ),
-    Route("DELETE", CLUSTER, "clusters.change", "Remove a peer", _delete),
-    Route(
-        "POST",
-        "/admin/v2/namespaces/{tenant}/{namespace}/failover",
-        "clusters.failover",
-        "Run the next step of a failover",
-        _fail_over,
-        response=FailoverStep,
-        query=FailoverTarget,
-    ),
-)

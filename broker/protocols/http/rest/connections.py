@@ -7,8 +7,11 @@ from typing import Final
 
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.paging import PageInfo, PageQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.clients.connections import ConnectionFilter
+
+ROUTES: Final = RouteTable()
+SCOPES: Final = {"a tenant": "/admin/v2/tenants/{tenant}", "the cluster": "/admin/v2"}
 
 
 class ConnectionQuery(PageQuery):
@@ -69,7 +72,9 @@ class ClosedCount(Model):
     unanswered: dict[str, str]
 
 
+@ROUTES.add("GET", "{scope}/connections", "connections.list", scopes=SCOPES, query=ConnectionQuery)
 async def _list(call: Call) -> ConnectionPage:
+    """List the connections to {scope}."""
     query = call.query
     wanted = ConnectionFilter(
         call.path.get("tenant", ""), query.user, query.protocol, query.topic, query.published_topic
@@ -78,63 +83,27 @@ async def _list(call: Call) -> ConnectionPage:
     return ConnectionPage(**asdict(found))
 
 
+@ROUTES.add("GET", "{scope}/connections/{connection}", "connections.list", scopes=SCOPES)
 async def _get(call: Call) -> ClientConnection:
+    """Get a connection to {scope}."""
     tenant = call.path.get("tenant", "")
     found = await call.administration.connections.get(tenant, call.path["connection"])
     return ClientConnection(**asdict(found))
 
 
+@ROUTES.add("DELETE", "{scope}/connections/{connection}", "connections.close", scopes=SCOPES)
 async def _close(call: Call) -> None:
+    """Close a connection to {scope}."""
     await call.administration.connections.close(
         call.path.get("tenant", ""), call.path["connection"]
     )
 
 
+@ROUTES.add(
+    "DELETE", "{scope}/connections", "connections.close", scopes=SCOPES, query=ConnectedUser
+)
 async def _close_user(call: Call) -> ClosedCount:
+    """Close a user's connections to {scope}."""
     tenant = call.path.get("tenant", "")
     found = await call.administration.connections.close_user(tenant, call.query.user)
     return ClosedCount(**asdict(found))
-
-
-def _routes(path: str, where: str) -> tuple[Route, ...]:
-    return (
-        Route(
-            "GET",
-            path,
-            "connections.list",
-            f"List the connections {where}",
-            _list,
-            response=ConnectionPage,
-            query=ConnectionQuery,
-        ),
-        Route(
-            "DELETE",
-            path,
-            "connections.close",
-            f"Close a user's connections {where}",
-            _close_user,
-            response=ClosedCount,
-            query=ConnectedUser,
-        ),
-        Route(
-            "GET",
-            f"{path}/{{connection}}",
-            "connections.list",
-            f"Get a connection {where}",
-            _get,
-            response=ClientConnection,
-        ),
-        Route(
-            "DELETE",
-            f"{path}/{{connection}}",
-            "connections.close",
-            f"Close a connection {where}",
-            _close,
-        ),
-    )
-
-
-ROUTES: Final = (
-    *_routes("/admin/v2/tenants/{tenant}/connections", "to a tenant"),
-    *_routes("/admin/v2/connections", "to the cluster"),
-)

@@ -9,10 +9,11 @@ from pydantic import Field
 from broker.api.requests import RedriveRequest
 from broker.protocols.http.rest.messages import position_of
 from broker.protocols.http.rest.models import Model, Position
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
+ROUTES: Final = RouteTable()
 STALL_TIMEOUT_S: Final = 30.0
 """Republishing dead letters stops after this many seconds without progress.
 
@@ -65,7 +66,15 @@ class Letter(Model):
     failed_at_ms: int
 
 
+@ROUTES.add(
+    "GET",
+    "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters",
+    "subscriptions.peek",
+    query=Oldest,
+    subscription=lambda query, _body: query.subscription,
+)
 async def _list(call: Call) -> list[Letter]:
+    """List the oldest dead letters that have not been redriven."""
     found = await call.administration.topics.subscriptions.peek(
         call.topic, call.query.subscription, call.query.max_messages
     )
@@ -83,7 +92,15 @@ async def _list(call: Call) -> list[Letter]:
     ]
 
 
+@ROUTES.add(
+    "POST",
+    "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive",
+    "topics.redrive",
+    body=Redrive | None,
+    subscription=lambda _query, body: (body or Redrive()).subscription,
+)
 async def _redrive(call: Call) -> Redriven:
+    """Redrive messages from a dead-letter topic; repeat until none are moved."""
     wanted: Redrive = call.body or Redrive()
     done = await call.broker.redrive_everywhere(
         call.principal,
@@ -102,27 +119,3 @@ async def _redrive(call: Call) -> Redriven:
         problem=done.problem,
         targets=done.targets,
     )
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters",
-        "subscriptions.peek",
-        "List the oldest dead letters that have not been redriven",
-        _list,
-        response=list[Letter],
-        query=Oldest,
-        subscription=lambda query, _body: query.subscription,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive",
-        "topics.redrive",
-        "Redrive messages from a dead-letter topic; repeat until none are moved",
-        _redrive,
-        response=Redriven,
-        body=Redrive | None,
-        subscription=lambda _query, body: (body or Redrive()).subscription,
-    ),
-)

@@ -8,10 +8,11 @@ from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.paging import PageInfo, PageQuery, ScopedQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin import device_values
 from magnetar.admin.pages import DEFAULT_LIMIT
 
+ROUTES: Final = RouteTable()
 _TOPIC: Final = "/admin/v2/devices/{tenant}/{namespace}/{topic}"
 _SESSION: Final = _TOPIC + "/sessions/{clientId}"
 _RETAINED: Final = _TOPIC + "/retained/{mqttTopic}"
@@ -183,7 +184,9 @@ def _message(found: device_values.RetainedMessage) -> RetainedMessage:
     return RetainedMessage(**asdict(found) | {"payload": None} | payload)
 
 
+@ROUTES.add("GET", "/admin/v2/devices", "devices.list", query=DeviceQuery)
 async def _list(call: Call) -> DeviceList:
+    """List MQTT sessions."""
     query = call.query
     found = await call.administration.devices.list(
         tenant=query.tenant,
@@ -195,21 +198,29 @@ async def _list(call: Call) -> DeviceList:
     return DeviceList(**asdict(found))
 
 
+@ROUTES.add("GET", _SESSION, "devices.get", query=PageQuery)
 async def _get(call: Call) -> Device:
+    """Describe an MQTT session."""
     devices, page = call.administration.devices, call.query.request()
     return Device(**asdict(await devices.get(call.path["clientId"], topic=call.topic, page=page)))
 
 
+@ROUTES.add("DELETE", f"{_SESSION}/connection", "devices.close")
 async def _disconnect(call: Call) -> None:
+    """Disconnect an MQTT client."""
     await call.administration.devices.disconnect(call.path["clientId"], topic=call.topic)
 
 
+@ROUTES.add("DELETE", _SESSION, "devices.close")
 async def _end_session(call: Call) -> EndedSession:
+    """End an MQTT session, and drop its backlog."""
     backlog = await call.administration.devices.end_session(call.path["clientId"], topic=call.topic)
     return EndedSession(backlog_messages=backlog)
 
 
+@ROUTES.add("GET", f"{_TOPIC}/retained", "retained.read", query=RetainedQuery)
 async def _list_retained(call: Call) -> RetainedPage:
+    """List or search retained messages."""
     query = call.query
     found = await call.administration.devices.list_retained(
         query.prefix,
@@ -225,65 +236,14 @@ async def _list_retained(call: Call) -> RetainedPage:
     return RetainedPage(nodes=nodes, next_after=found.next_after, problem=found.problem)
 
 
+@ROUTES.add("GET", _RETAINED, "retained.read")
 async def _get_retained(call: Call) -> RetainedMessage:
+    """Read a retained message."""
     devices = call.administration.devices
     return _message(await devices.get_retained(call.path["mqttTopic"], topic=call.topic))
 
 
+@ROUTES.add("DELETE", _RETAINED, "retained.delete")
 async def _delete_retained(call: Call) -> None:
+    """Delete a retained message."""
     await call.administration.devices.delete_retained(call.path["mqttTopic"], topic=call.topic)
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/devices",
-        "devices.list",
-        "List MQTT sessions",
-        _list,
-        response=DeviceList,
-        query=DeviceQuery,
-    ),
-    Route(
-        "GET",
-        _SESSION,
-        "devices.get",
-        "Describe an MQTT session",
-        _get,
-        response=Device,
-        query=PageQuery,
-    ),
-    Route(
-        "DELETE",
-        _SESSION,
-        "devices.close",
-        "End an MQTT session, and drop its backlog",
-        _end_session,
-        response=EndedSession,
-    ),
-    Route(
-        "DELETE",
-        f"{_SESSION}/connection",
-        "devices.close",
-        "Disconnect an MQTT client",
-        _disconnect,
-    ),
-    Route(
-        "GET",
-        f"{_TOPIC}/retained",
-        "retained.read",
-        "List or search retained messages",
-        _list_retained,
-        response=RetainedPage,
-        query=RetainedQuery,
-    ),
-    Route(
-        "GET",
-        _RETAINED,
-        "retained.read",
-        "Read a retained message",
-        _get_retained,
-        response=RetainedMessage,
-    ),
-    Route("DELETE", _RETAINED, "retained.delete", "Delete a retained message", _delete_retained),
-)

@@ -12,7 +12,7 @@ from pydantic import Field
 from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
 from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.exchange_values import (
     BindingInfo,
     ExchangeInfo,
@@ -22,6 +22,7 @@ from magnetar.admin.exchange_values import (
 )
 from magnetar.errors import InvalidArgument
 
+ROUTES: Final = RouteTable()
 EXCHANGES: Final = "/admin/v2/exchanges/{tenant}/{namespace}"
 EXCHANGE: Final = EXCHANGES + "/{exchange}"
 QUEUES: Final = "/admin/v2/queues/{tenant}/{namespace}"
@@ -228,50 +229,70 @@ class QueueDefaultSettings(Model):
     consumer_timeout_ms: Count | None = None
 
 
+@ROUTES.add("GET", EXCHANGES, "exchanges.list", query=TopologyPage)
 async def _exchanges(call: Call) -> ExchangeList:
+    """List the exchanges."""
     found, page = await call.administration.exchanges.exchanges(call.namespace, call.query.page)
     return ExchangeList(exchanges=[Exchange(**asdict(one)) for one in found], next_page=page)
 
 
+@ROUTES.add("GET", EXCHANGE, "exchanges.get")
 async def _exchange(call: Call) -> Exchange:
+    """Get an exchange."""
     found = await call.administration.exchanges.exchange(call.namespace, call.path["exchange"])
     return Exchange(**asdict(found))
 
 
+@ROUTES.add("PUT", EXCHANGE, "exchanges.declare", body=ExchangeSettings | None)
 async def _create_exchange(call: Call) -> None:
+    """Create an exchange, unless an equal one exists."""
     info = ExchangeInfo(call.path["exchange"], **dict(call.body or ExchangeSettings()))
     await call.administration.exchanges.create_exchange(call.namespace, info)
 
 
+@ROUTES.add(
+    "DELETE", EXCHANGE, "exchanges.delete", query=ExchangeConditions, in_use=HTTPStatus.CONFLICT
+)
 async def _delete_exchange(call: Call) -> None:
+    """Delete an exchange with its bindings."""
     await call.administration.exchanges.delete_exchange(
         call.namespace, call.path["exchange"], if_unused=call.query.if_unused
     )
 
 
+@ROUTES.add("GET", "/admin/v2/bindings/{tenant}/{namespace}", "exchanges.list", query=TopologyPage)
 async def _bindings(call: Call) -> BindingList:
+    """List the bindings."""
     found, page = await call.administration.exchanges.bindings(call.namespace, call.query.page)
     return BindingList(bindings=[Binding(**asdict(one)) for one in found], next_page=page)
 
 
+@ROUTES.add("POST", EXCHANGE + "/bind", "exchanges.bind", body=BindingTarget)
 async def _bind(call: Call) -> None:
+    """Add a binding."""
     info = BindingInfo(call.path["exchange"], **dict(call.body))
     await call.administration.exchanges.bind(call.namespace, info)
 
 
+@ROUTES.add("POST", EXCHANGE + "/unbind", "exchanges.bind", body=BindingTarget)
 async def _unbind(call: Call) -> None:
+    """Remove a binding."""
     info = BindingInfo(call.path["exchange"], **dict(call.body))
     await call.administration.exchanges.unbind(call.namespace, info)
 
 
+@ROUTES.add("POST", EXCHANGES + "/route", "exchanges.list", body=RouteQuestion, is_audited=False)
 async def _route(call: Call) -> ReachedQueues:
+    """Find the queues that a message would reach."""
     exchanges, body = call.administration.exchanges, call.body
     return ReachedQueues(
         queues=await exchanges.route(call.namespace, body.exchange, body.routing_key, body.headers)
     )
 
 
+@ROUTES.add("POST", EXCHANGE + "/publish", PRODUCE, body=RoutedMessage, is_audited=False)
 async def _publish(call: Call) -> ReachedQueues:
+    """Publish a message, and return the queues that stored it."""
     body: RoutedMessage = call.body
     try:
         is_text = body.encoding == "text"
@@ -290,12 +311,16 @@ async def _publish(call: Call) -> ReachedQueues:
     return ReachedQueues(queues=queues)
 
 
+@ROUTES.add("GET", QUEUES, "exchanges.list", query=TopologyPage)
 async def _queues(call: Call) -> QueueList:
+    """List the queues."""
     found, page = await call.administration.exchanges.queues(call.namespace, call.query.page)
     return QueueList(queues=[Queue(**asdict(one)) for one in found], next_page=page)
 
 
+@ROUTES.add("GET", "/admin/v2/queues", "queues.list", query=QueueSearch)
 async def _summaries(call: Call) -> QueueSummaries:
+    """List the queues of all namespaces with their figures."""
     query = call.query
     found = await call.administration.queue_lists.page(
         query.request(), query.tenant, query.namespace
@@ -304,214 +329,76 @@ async def _summaries(call: Call) -> QueueSummaries:
     return QueueSummaries(queues=queues, page=PageInfo(**asdict(found.page)))
 
 
+@ROUTES.add("GET", "/admin/v2/unroutable", "queues.list", query=UnroutableQuery)
 async def _unroutable(call: Call) -> UnroutableList:
+    """Count the messages that reached no queue, per exchange."""
     found = await call.administration.queue_lists.unroutable(call.query.namespace)
     return UnroutableList(**asdict(found))
 
 
+@ROUTES.add("GET", QUEUE, "queues.get")
 async def _queue(call: Call) -> QueueCounts:
+    """Get a queue with its counts."""
     found = await call.administration.queue_view.stats(call.namespace, call.path["queue"])
     return QueueCounts(**asdict(found))
 
 
+@ROUTES.add("PUT", QUEUE, "queues.declare", body=QueueSettings | None)
 async def _create_queue(call: Call) -> None:
+    """Create a queue, unless an equal one exists."""
     info = QueueInfo(call.path["queue"], **dict(call.body or QueueSettings()))
     await call.administration.exchanges.create_queue(call.namespace, info)
 
 
+@ROUTES.add("POST", QUEUE + "/purge", "queues.purge")
 async def _purge(call: Call) -> DeletedMessages:
+    """Delete a queue's waiting messages."""
     count = await call.administration.exchanges.purge(call.namespace, call.path["queue"])
     return DeletedMessages(messages=count)
 
 
+@ROUTES.add("DELETE", QUEUE, "queues.delete", query=QueueConditions, in_use=HTTPStatus.CONFLICT)
 async def _delete_queue(call: Call) -> DeletedMessages:
+    """Delete a queue with its messages and bindings."""
     count = await call.administration.exchanges.delete_queue(
         call.namespace, call.path["queue"], **dict(call.query)
     )
     return DeletedMessages(messages=count)
 
 
+@ROUTES.add("GET", POLICIES, "exchanges.list")
 async def _policies(call: Call) -> list[NamedQueuePolicy]:
+    """List the policies of queues and exchanges."""
     found = await call.administration.exchanges.policies(call.namespace, with_matches=True)
     return [NamedQueuePolicy(**asdict(one)) for one in found]
 
 
+@ROUTES.add("PUT", POLICY, "policies.set", body=QueuePolicySettings, query=QueuePolicyKind)
 async def _set_policy(call: Call) -> None:
+    """Create or replace a policy of queues and exchanges."""
     policy = QueuePolicy(call.path["queuePolicy"], **dict(call.body), **dict(call.query))
     await call.administration.exchanges.set_policy(call.namespace, policy)
 
 
+@ROUTES.add("DELETE", POLICY, "policies.set", query=QueuePolicyKind)
 async def _delete_policy(call: Call) -> None:
+    """Delete a policy of queues and exchanges."""
     await call.administration.exchanges.delete_policy(
         call.namespace, call.path["queuePolicy"], is_operator=call.query.is_operator
     )
 
 
+@ROUTES.add("GET", DEFAULTS, "exchanges.list")
 async def _defaults(call: Call) -> QueueDefaultSettings:
+    """Get the defaults of queues."""
     return QueueDefaultSettings(
         **asdict(await call.administration.exchanges.defaults(call.namespace))
     )
 
 
+@ROUTES.add("PUT", DEFAULTS, "policies.set", body=QueueDefaultSettings)
 async def _set_defaults(call: Call) -> None:
+    """Replace the defaults of queues."""
     await call.administration.exchanges.set_defaults(
         call.namespace, QueueDefaults(**dict(call.body))
     )
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        EXCHANGES,
-        "exchanges.list",
-        "List the exchanges",
-        _exchanges,
-        ExchangeList,
-        query=TopologyPage,
-    ),
-    Route(
-        "POST",
-        EXCHANGES + "/route",
-        "exchanges.list",
-        "Find the queues that a message would reach",
-        _route,
-        ReachedQueues,
-        RouteQuestion,
-        is_audited=False,
-    ),
-    Route("GET", EXCHANGE, "exchanges.get", "Get an exchange", _exchange, Exchange),
-    Route(
-        "PUT",
-        EXCHANGE,
-        "exchanges.declare",
-        "Create an exchange, unless an equal one exists",
-        _create_exchange,
-        body=ExchangeSettings | None,
-    ),
-    Route(
-        "DELETE",
-        EXCHANGE,
-        "exchanges.delete",
-        "Delete an exchange with its bindings",
-        _delete_exchange,
-        query=ExchangeConditions,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/bindings/{tenant}/{namespace}",
-        "exchanges.list",
-        "List the bindings",
-        _bindings,
-        BindingList,
-        query=TopologyPage,
-    ),
-    Route("POST", EXCHANGE + "/bind", "exchanges.bind", "Add a binding", _bind, body=BindingTarget),
-    Route(
-        "POST",
-        EXCHANGE + "/unbind",
-        "exchanges.bind",
-        "Remove a binding",
-        _unbind,
-        body=BindingTarget,
-    ),
-    Route(
-        "POST",
-        EXCHANGE + "/publish",
-        PRODUCE,
-        "Publish a message, and return the queues that stored it",
-        _publish,
-        ReachedQueues,
-        RoutedMessage,
-        is_audited=False,
-    ),
-    Route(
-        "GET", QUEUES, "exchanges.list", "List the queues", _queues, QueueList, query=TopologyPage
-    ),
-    Route(
-        "GET",
-        "/admin/v2/queues",
-        "queues.list",
-        "List the queues of all namespaces with their figures",
-        _summaries,
-        QueueSummaries,
-        query=QueueSearch,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/unroutable",
-        "queues.list",
-        "Count the messages that reached no queue, per exchange",
-        _unroutable,
-        UnroutableList,
-        query=UnroutableQuery,
-    ),
-    Route("GET", QUEUE, "queues.get", "Get a queue with its counts", _queue, QueueCounts),
-    Route(
-        "PUT",
-        QUEUE,
-        "queues.declare",
-        "Create a queue, unless an equal one exists",
-        _create_queue,
-        body=QueueSettings | None,
-    ),
-    Route(
-        "POST",
-        QUEUE + "/purge",
-        "queues.purge",
-        "Delete a queue's waiting messages",
-        _purge,
-        DeletedMessages,
-    ),
-    Route(
-        "DELETE",
-        QUEUE,
-        "queues.delete",
-        "Delete a queue with its messages and bindings",
-        _delete_queue,
-        DeletedMessages,
-        query=QueueConditions,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        POLICIES,
-        "exchanges.list",
-        "List the policies of queues and exchanges",
-        _policies,
-        list[NamedQueuePolicy],
-    ),
-    Route(
-        "PUT",
-        POLICY,
-        "policies.set",
-        "Create or replace a policy of queues and exchanges",
-        _set_policy,
-        body=QueuePolicySettings,
-        query=QueuePolicyKind,
-    ),
-    Route(
-        "DELETE",
-        POLICY,
-        "policies.set",
-        "Delete a policy of queues and exchanges",
-        _delete_policy,
-        query=QueuePolicyKind,
-    ),
-    Route(
-        "GET",
-        DEFAULTS,
-        "exchanges.list",
-        "Get the defaults of queues",
-        _defaults,
-        QueueDefaultSettings,
-    ),
-    Route(
-        "PUT",
-        DEFAULTS,
-        "policies.set",
-        "Replace the defaults of queues",
-        _set_defaults,
-        body=QueueDefaultSettings,
-    ),
-)

@@ -6,48 +6,38 @@ Writing any other value fails with status 501.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator
-from typing import Any, Final, Literal
+from typing import Final
 
 from aiohttp import web
 
 from broker.protocols.http.rest.models import Count
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 
-NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
+ROUTES: Final = RouteTable()
+EXPIRATION: Final = "/admin/v2/namespaces/{tenant}/{namespace}/subscriptionExpirationTime"
 
 
 async def _check_namespace(call: Call) -> None:
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
 
 
-def _routes(
-    name: str, method: Literal["POST", "PUT"], body: Any, default: object
-) -> Iterator[Route]:
-    """Yield the routes of a Pulsar policy that Magnetar fixes at its default value.
-
-    The policy appears unset: GET returns no content, and DELETE is accepted.
-    """
-    path, shown = f"{NAMESPACE}/{name}", json.dumps(default)
-
-    async def confirm(call: Call) -> None:
-        await _check_namespace(call)
-        if call.body != default:
-            raise web.HTTPNotImplemented(
-                text=f"Magnetar does not support {name} = {json.dumps(call.body)}, only {shown}"
-            )
-
-    yield Route(
-        "GET",
-        path,
-        "policies.get",
-        f"Get {name}: always not set",
-        _check_namespace,
-        response=body | None,
-    )
-    yield Route(method, path, "policies.set", f"Confirm that {name} is {shown}", confirm, body=body)
-    yield Route("DELETE", path, "policies.set", f"Confirm that {name} is not set", _check_namespace)
+@ROUTES.add("GET", EXPIRATION, "policies.get", response=Count | None)
+async def _get_expiration(call: Call) -> None:
+    """Get subscriptionExpirationTime: always not set."""
+    await _check_namespace(call)
 
 
-ROUTES: Final = tuple(_routes("subscriptionExpirationTime", "POST", Count, 0))
+@ROUTES.add("POST", EXPIRATION, "policies.set", body=Count)
+async def _set_expiration(call: Call) -> None:
+    """Confirm that subscriptionExpirationTime is 0."""
+    await _check_namespace(call)
+    if call.body != 0:
+        raise web.HTTPNotImplemented(
+            text=f"Magnetar does not support subscriptionExpirationTime = {call.body}, only 0"
+        )
+
+
+@ROUTES.add("DELETE", EXPIRATION, "policies.set")
+async def _remove_expiration(call: Call) -> None:
+    """Confirm that subscriptionExpirationTime is not set."""
+    await _check_namespace(call)

@@ -7,10 +7,11 @@ from typing import Final, Literal
 
 from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Partitions
 from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.groups.values import ResetTarget
 from magnetar.admin import group_values as values
 
+ROUTES: Final = RouteTable()
 GROUPS: Final = "/admin/v2/groups"
 GROUP: Final = GROUPS + "/{tenant}/{namespace}/{group}"
 
@@ -125,18 +126,24 @@ class OffsetReset(Model):
     changes: ListOf[OffsetChange]
 
 
+@ROUTES.add("GET", GROUPS, "groups.list", query=ScopedQuery)
 async def _list(call: Call) -> GroupList:
+    """List the groups."""
     query, listing = call.query, call.administration.group_listing
     found = await listing.list(query.tenant, query.namespace, query.request())
     return GroupList(**asdict(found))
 
 
+@ROUTES.add("GET", GROUP, "groups.get")
 async def _get(call: Call) -> GroupDetails:
+    """Get a group."""
     found = await call.administration.groups.get(call.namespace, call.path["group"])
     return GroupDetails(**asdict(found))
 
 
+@ROUTES.add("GET", f"{GROUP}/reset", "groups.reset", query=ResetQuery)
 async def _preview(call: Call) -> OffsetReset:
+    """Preview a reset of a group's offsets."""
     target = ResetTarget(**call.query.model_dump(by_alias=False))
     found = await call.administration.groups.preview_reset(
         call.namespace, call.path["group"], target
@@ -144,36 +151,16 @@ async def _preview(call: Call) -> OffsetReset:
     return OffsetReset(changes=[OffsetChange(**asdict(one)) for one in found.changes])
 
 
+@ROUTES.add("POST", f"{GROUP}/reset", "groups.reset", body=OffsetReset)
 async def _reset(call: Call) -> None:
+    """Apply a previewed reset."""
     changes = (values.OffsetChange(**one.model_dump(by_alias=False)) for one in call.body.changes)
     await call.administration.groups.reset(
         values.OffsetReset(call.namespace, call.path["group"], tuple(changes))
     )
 
 
+@ROUTES.add("DELETE", GROUP, "groups.delete")
 async def _delete(call: Call) -> None:
+    """Delete a group that has no members."""
     await call.administration.groups.delete(call.namespace, call.path["group"])
-
-
-ROUTES: Final = (
-    Route("GET", GROUPS, "groups.list", "List the groups", _list, GroupList, query=ScopedQuery),
-    Route("GET", GROUP, "groups.get", "Get a group", _get, GroupDetails),
-    Route(
-        "GET",
-        f"{GROUP}/reset",
-        "groups.reset",
-        "Preview a reset of a group's offsets",
-        _preview,
-        OffsetReset,
-        query=ResetQuery,
-    ),
-    Route(
-        "POST",
-        f"{GROUP}/reset",
-        "groups.reset",
-        "Apply a previewed reset",
-        _reset,
-        body=OffsetReset,
-    ),
-    Route("DELETE", GROUP, "groups.delete", "Delete a group that has no members", _delete),
-)

@@ -9,12 +9,13 @@ from typing import Final
 from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.search.values import SearchQuery
 from magnetar.admin.inspection_values import SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.scheduled_id import parse_any_id
 
+ROUTES: Final = RouteTable()
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
 
 
@@ -158,7 +159,9 @@ def _match(message: StoredMessage) -> Match:
     )
 
 
+@ROUTES.add("GET", f"{TOPIC}/search", "messages.search", query=Conditions)
 async def _search(call: Call) -> Matches:
+    """Search a topic, its delayed messages and its dead letters."""
     given: Conditions = call.query
     found = await call.administration.search.page(
         call.topic,
@@ -189,7 +192,9 @@ def _state(one: SubscriptionTrace) -> StateInSubscription:
     return StateInSubscription(**asdict(one) | {name: x and str(x) for name, x in ids.items()})
 
 
+@ROUTES.add("GET", f"{TOPIC}/trace/{{messageId}}", "messages.trace")
 async def _trace(call: Call) -> Trace:
+    """Get the state of a message at bookies, peer clusters and subscriptions."""
     found = await call.administration.trace.of(call.topic, parse_any_id(call.path["messageId"]))
     return Trace(
         state=found.state,
@@ -205,43 +210,14 @@ async def _trace(call: Call) -> Trace:
     )
 
 
+@ROUTES.add("GET", "/admin/v2/doctor", "cluster.diagnose")
+@ROUTES.add(
+    "GET",
+    f"{TOPIC}/doctor",
+    "topics.stats",
+    summary="List the problems of a topic and of the servers, worst first",
+)
 async def _diagnose(call: Call) -> list[Finding]:
+    """List the problems of the cluster, worst first."""
     topic = call.topic if "topic" in call.path else ""
     return [Finding(**asdict(one)) for one in await call.administration.diagnosis.findings(topic)]
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        f"{TOPIC}/search",
-        "messages.search",
-        "Search a topic, its delayed messages and its dead letters",
-        _search,
-        response=Matches,
-        query=Conditions,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/trace/{{messageId}}",
-        "messages.trace",
-        "Get the state of a message at bookies, peer clusters and subscriptions",
-        _trace,
-        response=Trace,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/doctor",
-        "cluster.diagnose",
-        "List the problems of the cluster, worst first",
-        _diagnose,
-        response=list[Finding],
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/doctor",
-        "topics.stats",
-        "List the problems of a topic and of the servers, worst first",
-        _diagnose,
-        response=list[Finding],
-    ),
-)

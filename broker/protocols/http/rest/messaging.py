@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import binascii
 from base64 import b64decode, b64encode
+from functools import partial
 from http import HTTPStatus
-from typing import Annotated, Any, Final, Literal
+from typing import Annotated, Final, Literal
 
 from aiohttp import web
 from pydantic import BeforeValidator, ConfigDict, Field, Json
@@ -15,12 +16,13 @@ from broker.access.rules import CONSUME, PRODUCE
 from broker.protocols.http.credentials import MESSAGING
 from broker.protocols.http.rest.messages import key_headers, property_headers
 from broker.protocols.http.rest.models import Checked, Count, ListOf, MapOf
-from broker.protocols.http.rest.route import BYTES, MessagingCall, Route
+from broker.protocols.http.rest.route import BYTES, MessagingCall, RouteTable
 from broker.service.gateway import values
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.outgoing_message import OutgoingMessage
 
+ROUTES: Final = RouteTable()
 _TOPIC: Final = MESSAGING + "v1/{domain}/{tenant}/{namespace}/{topic}"
 _SUBSCRIPTION: Final = _TOPIC + "/subscription/{subscription}"
 _TYPES: Final = {
@@ -31,6 +33,7 @@ _TYPES: Final = {
     "broadcast": ConsumerType.Broadcast,
 }
 _LOWER: Final = BeforeValidator(lambda text: text.lower() if isinstance(text, str) else text)
+_post: Final = partial(ROUTES.add, "POST", bad_value=HTTPStatus.BAD_REQUEST)
 
 
 class _Model(Checked):
@@ -195,7 +198,9 @@ async def _publish_all(
     ]
 
 
+@_post(f"{_TOPIC}/publish", PRODUCE, body=NewMessages)
 async def _publish(call: MessagingCall) -> PublishResults:
+    """Publish messages, and wait until they are durable."""
     given: NewMessages = call.body
     messages = [
         one.message(one.content(index), one.properties) for index, one in enumerate(given.messages)
@@ -203,7 +208,9 @@ async def _publish(call: MessagingCall) -> PublishResults:
     return PublishResults(results=await _publish_all(call, messages, given))
 
 
+@_post(f"{_TOPIC}/publishRaw", PRODUCE, body=bytes, query=RawOptions)
 async def _publish_raw(call: MessagingCall) -> PublishResult:
+    """Publish the body as one message, and wait until it is durable."""
     given: RawOptions = call.query
     return (await _publish_all(call, [given.message(call.body, given.properties)], given))[0]
 
@@ -230,7 +237,9 @@ def _leased(message: values.ReceivedMessage) -> LeasedMessage:
     )
 
 
+@_post(f"{_SUBSCRIPTION}/receive", CONSUME, body=ReceiveMany | None)
 async def _receive(call: MessagingCall) -> LeasedMessages:
+    """Lease messages, waiting for them if asked to; creates a missing subscription."""
     given: ReceiveMany = call.body or ReceiveMany()
     wanted = given.options(given.max_messages, given.max_bytes)
     received = await call.gateway.receive(wanted, call.is_disconnected)
@@ -239,7 +248,9 @@ async def _receive(call: MessagingCall) -> LeasedMessages:
     )
 
 
+@_post(f"{_SUBSCRIPTION}/receiveRaw", CONSUME, query=ReceiveOne, response=bytes | None, media=BYTES)
 async def _receive_raw(call: MessagingCall) -> web.Response:
+    """Lease one message, with its payload as the body and its ack id in X-Magnetar-Ack-Id."""
     given: ReceiveOne = call.query
     received = await call.gateway.receive(given.options(), call.is_disconnected)
     if not received.messages:
@@ -258,79 +269,20 @@ async def _receive_raw(call: MessagingCall) -> web.Response:
     return web.Response(body=message.payload, content_type=BYTES, headers=headers)
 
 
+@_post(f"{_SUBSCRIPTION}/acknowledge", CONSUME, body=AckIds)
 async def _acknowledge(call: MessagingCall) -> None:
+    """Acknowledge messages, and wait until this is durable."""
     await call.gateway.acknowledge(call.body.ack_ids)
 
 
+@_post(f"{_SUBSCRIPTION}/negativeAcknowledge", CONSUME, body=Failures)
 async def _negative_acknowledge(call: MessagingCall) -> None:
+    """Report that messages failed, so that they are redelivered after a delay."""
     given: Failures = call.body
     await call.gateway.negative_acknowledge(given.ack_ids, given.delay_ms, given.reason)
 
 
+@_post(f"{_SUBSCRIPTION}/extendLease", CONSUME, body=Leases)
 async def _extend_lease(call: MessagingCall) -> None:
+    """Restart the leases of messages."""
     await call.gateway.extend_lease(call.body.ack_ids, call.body.lease_ms)
-
-
-def _route(path: str, operation: str, summary: str, handler: Any, **more: Any) -> Route:
-    return Route(
-        "POST", path, operation, summary, handler, bad_value=HTTPStatus.BAD_REQUEST, **more
-    )
-
-
-ROUTES: Final = (
-    _route(
-        f"{_TOPIC}/publish",
-        PRODUCE,
-        "Publish messages, and wait until they are durable",
-        _publish,
-        body=NewMessages,
-        response=PublishResults,
-    ),
-    _route(
-        f"{_TOPIC}/publishRaw",
-        PRODUCE,
-        "Publish the body as one message, and wait until it is durable",
-        _publish_raw,
-        body=bytes,
-        query=RawOptions,
-        response=PublishResult,
-    ),
-    _route(
-        f"{_SUBSCRIPTION}/receive",
-        CONSUME,
-        "Lease messages, waiting for them if asked to; creates a missing subscription",
-        _receive,
-        body=ReceiveMany | None,
-        response=LeasedMessages,
-    ),
-    _route(
-        f"{_SUBSCRIPTION}/receiveRaw",
-        CONSUME,
-        "Lease one message, with its payload as the body and its ack id in X-Magnetar-Ack-Id",
-        _receive_raw,
-        query=ReceiveOne,
-        response=bytes | None,
-        media=BYTES,
-    ),
-    _route(
-        f"{_SUBSCRIPTION}/acknowledge",
-        CONSUME,
-        "Acknowledge messages, and wait until this is durable",
-        _acknowledge,
-        body=AckIds,
-    ),
-    _route(
-        f"{_SUBSCRIPTION}/negativeAcknowledge",
-        CONSUME,
-        "Report that messages failed, so that they are redelivered after a delay",
-        _negative_acknowledge,
-        body=Failures,
-    ),
-    _route(
-        f"{_SUBSCRIPTION}/extendLease",
-        CONSUME,
-        "Restart the leases of messages",
-        _extend_lease,
-        body=Leases,
-    ),
-)

@@ -9,7 +9,7 @@ from pydantic.alias_generators import to_camel
 
 from broker.protocols.http.rest.messages import position_of
 from broker.protocols.http.rest.models import CompactionStatus, OffloadPolicies, Position
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.topic_values import OffloadStats, TopicStats
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
@@ -17,6 +17,7 @@ from magnetar.topic import TopicName
 from serverlib.runtime.object_store import ObjectStore
 from serverlib.runtime.s3_store import S3Store
 
+ROUTES: Final = RouteTable()
 OFFLOAD: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/offload"
 
 
@@ -58,7 +59,9 @@ def _fields_of(store: ObjectStore) -> dict[str, tuple[str, ...]]:
     }
 
 
+@ROUTES.add("PUT", OFFLOAD, "topics.offload", body=Position | None, in_use=HTTPStatus.CONFLICT)
 async def _offload(call: Call) -> None:
+    """Start to offload the ledgers before a message, or all of them."""
     topics, before = call.administration.topics.topics, None
     state = (await topics.stats(call.topic)).offload
     if state is not None and state.requested and state.status == "RUNNING":
@@ -70,7 +73,9 @@ async def _offload(call: Call) -> None:
     await topics.offload(call.topic, before=before)
 
 
+@ROUTES.add("GET", OFFLOAD, "topics.stats")
 async def _status(call: Call) -> OffloadStatus:
+    """Get the status of a topic's offloading."""
     stats = await call.administration.topics.topics.stats(call.topic)
     state = stats.offload or OffloadStats()
     return OffloadStatus.model_validate(
@@ -91,24 +96,3 @@ def _first_unoffloaded(stats: TopicStats) -> MessageId | None:
         if one.entries and not one.offloaded:
             return MessageId(partition, one.ledger_id, 0, -1)
     return MessageId(partition, last.ledger_id, last.entries, -1)
-
-
-ROUTES: Final = (
-    Route(
-        "PUT",
-        OFFLOAD,
-        "topics.offload",
-        "Start to offload the ledgers before a message, or all of them",
-        _offload,
-        body=Position | None,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        OFFLOAD,
-        "topics.stats",
-        "Get the status of a topic's offloading",
-        _status,
-        response=OffloadStatus,
-    ),
-)

@@ -8,8 +8,10 @@ from typing import Final
 from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.transactions.local import TransactionFilter
+
+ROUTES: Final = RouteTable()
 
 
 class TransactionQuery(ScopedQuery):
@@ -41,32 +43,18 @@ class TransactionPage(Model):
     page: PageInfo
 
 
+@ROUTES.add("GET", "/admin/v2/transactions", LIST_TRANSACTIONS, query=TransactionQuery)
 async def _list(call: Call) -> TransactionPage:
+    """List the open transactions and undecided half messages."""
     query = call.query
     wanted = TransactionFilter(query.tenant, query.namespace, query.transaction)
     found = await call.administration.transactions.list(wanted, query.request())
     return TransactionPage(**asdict(found))
 
 
-async def _abort(call: Call) -> None:
-    await call.administration.transactions.abort(call.namespace, call.path["transactionId"])
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/transactions",
-        LIST_TRANSACTIONS,
-        "List the open transactions and undecided half messages",
-        _list,
-        response=TransactionPage,
-        query=TransactionQuery,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort",
-        ABORT_TRANSACTION,
-        "Abort an open transaction, or roll back a half message",
-        _abort,
-    ),
+@ROUTES.add(
+    "POST", "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort", ABORT_TRANSACTION
 )
+async def _abort(call: Call) -> None:
+    """Abort an open transaction, or roll back a half message."""
+    await call.administration.transactions.abort(call.namespace, call.path["transactionId"])

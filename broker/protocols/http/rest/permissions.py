@@ -5,15 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from broker.protocols.http.rest.models import Grants, ListOf
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.values import Permission
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import TopicName
 from tenants.permissions import ACTIONS, MAX_GRANTS, check_prefix
 from tenants.roles import check_roles
 
-NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}/permissions"
-TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/permissions"
+ROUTES: Final = RouteTable()
+SCOPES: Final = {
+    "a namespace": "/admin/v2/namespaces/{tenant}/{namespace}",
+    "a topic": "/admin/v2/{domain}/{tenant}/{namespace}/{topic}",
+}
 
 
 def _place(call: Call) -> dict[str, str]:
@@ -85,8 +88,12 @@ async def _grants_of_role(call: Call) -> dict[str, Permission]:
     return {grant.topic: grant for grant in found}
 
 
+@ROUTES.add("GET", "{scope}/permissions", "permissions.list", scopes=SCOPES)
 async def _list(call: Call) -> dict[str, list[str]]:
-    """Return each role's actions. For a topic, include the actions granted on its namespace."""
+    """List the permissions on {scope}.
+
+    A topic's list includes the actions granted on its namespace.
+    """
     places = ("", _topic(call))
     granted: dict[str, set[str]] = {}
     for one in await call.administration.permissions.list(namespace=call.namespace):
@@ -95,11 +102,14 @@ async def _list(call: Call) -> dict[str, list[str]]:
     return {role: [one for one in ACTIONS if one in actions] for role, actions in granted.items()}
 
 
+@ROUTES.add(
+    "POST", "{scope}/permissions/{role}", "permissions.set", scopes=SCOPES, body=ListOf[str]
+)
 async def _grant(call: Call) -> None:
-    """Grant actions to a role. If the role is restricted to a subscription prefix, keep the prefix.
+    """Let a role produce to {scope}, consume from it, or both.
 
-    Pulsar's request format has no field for the prefix. If the prefix were not kept, a tool could
-    remove the restriction just by reading a grant and writing it back.
+    A role keeps its subscription prefix, for which Pulsar's request has no field. Otherwise a tool
+    could remove the restriction just by reading a grant and writing it back.
     """
     held, prefix = await _grants_of_role(call), ""
     if "consume" in {action.strip().lower() for action in call.body}:
@@ -116,7 +126,9 @@ async def _grant(call: Call) -> None:
     )
 
 
+@ROUTES.add("DELETE", "{scope}/permissions/{role}", "permissions.set", scopes=SCOPES)
 async def _revoke(call: Call) -> None:
+    """Revoke a role's grant on {scope}."""
     held = await _grants_of_role(call)
     if _topic(call) not in held:
         elsewhere = f"it has one on {min(held) or call.namespace}" if held else "check its name"
@@ -125,34 +137,3 @@ async def _revoke(call: Call) -> None:
             f" {elsewhere}"
         )
     await call.administration.permissions.revoke(call.path["role"], **_place(call))
-
-
-ROUTES: Final = tuple(
-    route
-    for path, what in ((NAMESPACE, "a namespace"), (TOPIC, "a topic"))
-    for route in (
-        Route(
-            "GET",
-            path,
-            "permissions.list",
-            f"List the permissions on {what}",
-            _list,
-            response=dict[str, list[str]],
-        ),
-        Route(
-            "POST",
-            f"{path}/{{role}}",
-            "permissions.set",
-            f"Let a role produce to {what}, consume from it, or both",
-            _grant,
-            body=ListOf[str],
-        ),
-        Route(
-            "DELETE",
-            f"{path}/{{role}}",
-            "permissions.set",
-            f"Revoke a role's grant on {what}",
-            _revoke,
-        ),
-    )
-)

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from pydantic import Field
@@ -35,14 +34,15 @@ from broker.protocols.http.rest.quotas import (
     quota_removal,
     quotas_of,
 )
-from broker.protocols.http.rest.route import TEXT, Call, Route
+from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from magnetar.topic import TopicName
 from tenants.policy_view import DEFAULT
 
-LEVELS: Final = {
-    "namespace": "/admin/v2/namespaces/{tenant}/{namespace}",
-    "topic": "/admin/v2/{domain}/{tenant}/{namespace}/{topic}",
-}
+ROUTES: Final = RouteTable()
+NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
+TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
+PULSAR_SCOPES: Final = {"a namespace": NAMESPACE, "a topic": TOPIC}
+SCOPES: Final = {**PULSAR_SCOPES, "the cluster": CLUSTER}
 
 
 class Quota(Model):
@@ -102,7 +102,15 @@ async def _change(
         await tenants.change_cluster_policies(changes)
 
 
-def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
+def _add_get(policy: PulsarPolicy, name: str, scope: str) -> None:
+    @ROUTES.add(
+        "GET",
+        f"{SCOPES[scope]}/{name}",
+        "policies.get",
+        summary=f"Get {name} of {scope}",
+        response=policy.body | None,
+        query=Applied,
+    )
     async def get(call: Call) -> object:
         settings = await _set_or_applied(call)
         if policy is RETENTION and "retention_bytes" in settings:
@@ -110,47 +118,92 @@ def _routes_of(policy: PulsarPolicy, name: str, level: str) -> Iterator[Route]:
         found = policy.of(settings)
         return policy.unset if found is None else found
 
+
+def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
+    prefix = SCOPES[scope]
+    is_in_query = policy is TTL and prefix == TOPIC
+
+    @ROUTES.add(
+        "PUT" if policy is COMPACTION_THRESHOLD and prefix == NAMESPACE else policy.method,
+        f"{prefix}/{name}",
+        "policies.set",
+        summary=f"Set {name} of {scope}",
+        body=None if is_in_query else policy.body,
+        query=Ttl if is_in_query else None,
+        bad_value=policy.bad_value,
+    )
     async def set_policy(call: Call) -> None:
         if policy is OFFLOAD_POLICIES:
             check_store(call, call.body)
-        await _change(call, policy.write(call.body))
+        await _change(call, policy.write(call.query.message_ttl if is_in_query else call.body))
 
-    async def remove_policy(call: Call) -> None:
+
+def _add_remove(policy: PulsarPolicy, name: str, scope: str) -> None:
+    prefix = SCOPES[scope]
+    ending = "removeOffloadPolicies" if policy is OFFLOAD_POLICIES and prefix == NAMESPACE else name
+
+    @ROUTES.add(
+        "DELETE", f"{prefix}/{ending}", "policies.set", summary=f"Remove {name} from {scope}"
+    )
+    async def remove(call: Call) -> None:
         await _change(call, dict.fromkeys(policy.settings))
 
-    path = f"{LEVELS[level]}/{name}"
-    yield Route(
-        "GET",
-        path,
-        "policies.get",
-        f"Get {name} of a {level}",
-        get,
-        response=policy.body | None,
-        query=Applied,
-    )
-    yield Route(
-        policy.method,
-        path,
-        "policies.set",
-        f"Set {name} of a {level}",
-        set_policy,
-        body=policy.body,
-        bad_value=policy.bad_value,
-    )
-    yield Route("DELETE", path, "policies.set", f"Remove {name} from a {level}", remove_policy)
+
+def _add_pulsar_policies() -> None:
+    for scope, prefix in PULSAR_SCOPES.items():
+        for policy in PULSAR_POLICIES:
+            name = policy.topic_path if prefix == TOPIC else policy.path
+            if name is not None:
+                _add_get(policy, name, scope)
+                _add_set(policy, name, scope)
+                _add_remove(policy, name, scope)
 
 
+_add_pulsar_policies()
+
+
+@ROUTES.add("GET", f"{NAMESPACE}/antiAffinity", "policies.get", media=TEXT)
+async def _get_anti_affinity(call: Call) -> str:
+    """Get the anti-affinity group of a namespace."""
+    return str((await _own_policies(call)).get("anti_affinity_group", ""))
+
+
+@ROUTES.add("POST", f"{NAMESPACE}/antiAffinity", "policies.set", body=str)
+async def _set_anti_affinity(call: Call) -> None:
+    """Set the anti-affinity group of a namespace."""
+    await _change(call, {"anti_affinity_group": call.body or None})
+
+
+@ROUTES.add("DELETE", f"{NAMESPACE}/antiAffinity", "policies.set")
+async def _remove_anti_affinity(call: Call) -> None:
+    """Remove the anti-affinity group of a namespace."""
+    await _change(call, {"anti_affinity_group": None})
+
+
+@ROUTES.add("GET", "{scope}/backlogQuotaMap", "policies.get", scopes=PULSAR_SCOPES, query=Applied)
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
+    """Get the backlog quotas of {scope}."""
     return quotas_of(await _set_or_applied(call))
 
 
+@ROUTES.add(
+    "POST",
+    "{scope}/backlogQuota",
+    "policies.set",
+    scopes=PULSAR_SCOPES,
+    body=BacklogQuota,
+    query=Quota,
+)
 async def _set_quota(call: Call) -> None:
+    """Set a backlog quota of {scope}."""
     await _change_quota(
         call, quota_changes(call.query.backlog_quota_type, call.body, await _own_policies(call))
     )
 
 
+@ROUTES.add("DELETE", "{scope}/backlogQuota", "policies.set", scopes=PULSAR_SCOPES, query=Quota)
 async def _remove_quota(call: Call) -> None:
+    """Remove a backlog quota from {scope}."""
     await _change_quota(
         call, quota_removal(call.query.backlog_quota_type, await _own_policies(call))
     )
@@ -170,19 +223,21 @@ async def _change_quota(call: Call, changes: QuotaChanges) -> None:
     )
 
 
-async def _set_ttl_of_topic(call: Call) -> None:
-    await _change(call, TTL.write(call.query.message_ttl))
-
-
+@ROUTES.add("GET", "{scope}/policies", "policies.get", scopes=SCOPES, response=Policies)
 async def _get(call: Call) -> PolicyValues:
+    """Get the policies set for {scope}, by Magnetar's names."""
     return await _own_policies(call)
 
 
+@ROUTES.add("POST", "{scope}/policies", "policies.set", scopes=SCOPES, body=PolicyChanges)
 async def _set(call: Call) -> None:
+    """Change policies of {scope}, by Magnetar's names; null removes a policy."""
     await _change(call, call.body)
 
 
+@ROUTES.add("GET", "{scope}/effectivePolicies", "policies.get", scopes=SCOPES)
 async def _effective(call: Call) -> list[Effective]:
+    """Get the effective policies of {scope}, with their sources."""
     check_own_name(call)
     topic = TopicName.parse(call.topic) if "topic" in call.path else None
     namespace = (call.path["tenant"], call.path["namespace"]) if "namespace" in call.path else None
@@ -190,95 +245,3 @@ async def _effective(call: Call) -> list[Effective]:
         Effective(name=one.name, value=one.value, source=one.source, meaning=one.meaning)
         for one in await call.administration.policies.effective(namespace=namespace, topic=topic)
     ]
-
-
-def _quota_routes(level: str) -> Iterator[Route]:
-    base = LEVELS[level]
-    yield Route(
-        "GET",
-        f"{base}/backlogQuotaMap",
-        "policies.get",
-        f"Get the backlog quotas of a {level}",
-        _get_quotas,
-        response=dict[QuotaType, BacklogQuota],
-        query=Applied,
-    )
-    yield Route(
-        "POST",
-        f"{base}/backlogQuota",
-        "policies.set",
-        f"Set a backlog quota of a {level}",
-        _set_quota,
-        body=BacklogQuota,
-        query=Quota,
-    )
-    yield Route(
-        "DELETE",
-        f"{base}/backlogQuota",
-        "policies.set",
-        f"Remove a backlog quota from a {level}",
-        _remove_quota,
-        query=Quota,
-    )
-
-
-def _anti_affinity_routes() -> Iterator[Route]:
-    async def get(call: Call) -> object:
-        return (await _own_policies(call)).get("anti_affinity_group", "")
-
-    async def change(call: Call) -> None:
-        await _change(call, {"anti_affinity_group": call.body or None})
-
-    path, what = f"{LEVELS['namespace']}/antiAffinity", "anti-affinity group of a namespace"
-    yield Route("GET", path, "policies.get", f"Get the {what}", get, response=str, media=TEXT)
-    yield Route("POST", path, "policies.set", f"Set the {what}", change, body=str)
-    yield Route("DELETE", path, "policies.set", f"Remove the {what}", change)
-
-
-def _own_routes(what: str, base: str) -> Iterator[Route]:
-    """Yield the routes that read and change all policies by Magnetar's own names."""
-    yield Route(
-        "GET",
-        f"{base}/policies",
-        "policies.get",
-        f"Get the policies set for {what}, by Magnetar's names",
-        _get,
-        response=Policies,
-    )
-    yield Route(
-        "POST",
-        f"{base}/policies",
-        "policies.set",
-        f"Change policies of {what}, by Magnetar's names; null removes a policy",
-        _set,
-        body=PolicyChanges,
-    )
-    yield Route(
-        "GET",
-        f"{base}/effectivePolicies",
-        "policies.get",
-        f"Get the effective policies of {what}, with their sources",
-        _effective,
-        response=list[Effective],
-    )
-
-
-def _routes() -> Iterator[Route]:
-    for level in LEVELS:
-        for policy in PULSAR_POLICIES:
-            name = policy.topic_path if level == "topic" else policy.path
-            for route in _routes_of(policy, name, level) if name is not None else ():
-                if level == "topic" and policy is TTL and route.method == "POST":
-                    route = replace(route, body=None, query=Ttl, handler=_set_ttl_of_topic)
-                if level != "topic" and policy is COMPACTION_THRESHOLD and route.method == "POST":
-                    route = replace(route, method="PUT")
-                if level != "topic" and policy is OFFLOAD_POLICIES and route.method == "DELETE":
-                    route = replace(route, path=f"{LEVELS[level]}/removeOffloadPolicies")
-                yield route
-        yield from _quota_routes(level)
-        yield from _own_routes(f"a {level}", LEVELS[level])
-    yield from _anti_affinity_routes()
-    yield from _own_routes("the cluster", CLUSTER)
-
-
-ROUTES: Final = tuple(_routes())

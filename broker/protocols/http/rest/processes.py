@@ -20,7 +20,7 @@ from broker.protocols.http.rest.models import (
     Page,
 )
 from broker.protocols.http.rest.paging import Listed, page_of
-from broker.protocols.http.rest.route import TEXT, Call, Route
+from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from broker.protocols.http.rest.statistics import Details, Topic, topic_statistics
 from broker.protocols.http.rest.urls import urls_of
 from magnetar import __version__
@@ -30,6 +30,7 @@ from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration, leader_of
 from serverlib.setting_aliases import with_aliases
 
+ROUTES: Final = RouteTable()
 BUNDLE: Final = "_".join(BOUNDARIES)
 
 LoadedTopics = dict[str, dict[str, dict[str, dict[str, Topic]]]]
@@ -50,15 +51,12 @@ async def _with_http(call: Call) -> list[BrokerRegistration]:
     return [one for one in await call.administration.members.registrations() if one.admin_address]
 
 
-async def _brokers(call: Call) -> list[str]:
-    check_own_name(call)
-    return [str(one.admin_address) for one in await _with_http(call)]
-
-
+@ROUTES.add("GET", "/admin/v2/brokers/leaderBroker", "cluster.get")
 async def _leader(call: Call) -> Leader:
-    """Return the leader broker, or another broker if the leader does not serve HTTP.
+    """Get the leader, which balances the load.
 
-    Tools ask for the leader only to send their calls there, and any broker can handle those calls.
+    If the leader does not serve HTTP, return another broker. Tools ask for the leader only to send
+    their calls there, and any broker can handle those calls.
     """
     found = await _with_http(call)
     if not found:
@@ -75,35 +73,51 @@ async def _named_broker(call: Call) -> Peer:
     )
 
 
+@ROUTES.add("POST", "/admin/v2/brokers/{broker}/drain", "brokers.drain")
 async def _drain(call: Call) -> Drain:
+    """Move all topics to other brokers; repeat until none is left."""
     return Drain(topics_left=await (await _named_broker(call)).drain(True))
 
 
+@ROUTES.add("DELETE", "/admin/v2/brokers/{broker}/drain", "brokers.drain")
 async def _resume(call: Call) -> None:
+    """Let a drained broker take topics again."""
     await (await _named_broker(call)).drain(False)
 
 
+@ROUTES.add("GET", "/admin/v2/brokers/health", "cluster.health", media=TEXT)
 async def _health(call: Call) -> str:
+    """Return `ok` if this broker is serving."""
     if not call.broker.serving:
         raise NotOwner("this broker is not serving")
     return "ok"
 
 
+@ROUTES.add("GET", "/admin/v2/brokers/ready", "cluster.health", media=TEXT)
 async def _ready(call: Call) -> str:
+    """Return `ok` if this broker is serving and connected to the metadata store."""
     if not call.broker.ready:
         raise NotOwner("this broker is not ready; see /readyz for the reason")
     return "ok"
 
 
+@ROUTES.add("GET", "/admin/v2/brokers/configuration/runtime", "cluster.get")
 async def _configuration(call: Call) -> dict[str, str]:
+    """Get the effective settings of this broker."""
     return with_aliases({key: str(value) for key, value in values_of(call.broker.settings)})
 
 
+@ROUTES.add("GET", "/admin/v2/brokers/configuration/values", "cluster.get")
 async def _changed_configuration(_: Call) -> dict[str, str]:
+    """Get the settings changed at runtime; always empty."""
     return {}
 
 
+@ROUTES.add(
+    "GET", "/admin/v2/broker-stats/topics", "cluster.state", response=LoadedTopics, query=ShortPage
+)
 async def _loaded_topics(call: Call) -> Listed:
+    """Get the statistics of the topics that this broker serves."""
     names, link = page_of((topic.name for topic in call.broker.registry.all()), call.query)
     found: LoadedTopics = {}
     for name in map(TopicName.parse, names):
@@ -115,16 +129,36 @@ async def _loaded_topics(call: Call) -> Listed:
     return Listed(found, link)
 
 
+@ROUTES.add("GET", "/admin/v2/brokers/version", "cluster.get", media=TEXT)
 async def _version(_: Call) -> str:
+    """Get Magnetar's version."""
     return __version__
 
 
+# `{cluster}` also matches `version` and the other names above, so this route must follow theirs.
+@ROUTES.add("GET", "/admin/v2/brokers", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/brokers/{cluster}", "cluster.get")
+async def _brokers(call: Call) -> list[str]:
+    """List the live brokers."""
+    check_own_name(call)
+    return [str(one.admin_address) for one in await _with_http(call)]
+
+
+@ROUTES.add("GET", "/admin/v2/bookies/all", "cluster.get")
 async def _bookies(call: Call) -> Bookies:
+    """List all bookies, including those that are down."""
     found = await call.administration.members.bookies()
     return Bookies(bookies=[Bookie(bookie_id=one.bookie_id) for one in found])
 
 
+@ROUTES.add(
+    "GET",
+    "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}",
+    "topics.lookup",
+    query=LookupQuery,
+)
 async def _lookup(call: Call) -> Lookup:
+    """Look up the broker that serves a topic."""
     found = await call.broker.lookup_with_probe(call.principal, call.topic)
     return await lookup_result(call, found.owner_address)
 
@@ -149,127 +183,13 @@ async def lookup_result(call: Call, owner_address: str) -> Lookup:
     )
 
 
+@ROUTES.add(
+    "GET",
+    "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle",
+    "namespaces.get",
+    media=TEXT,
+)
 async def _bundle(call: Call) -> str:
+    """Get the bundle of a topic; a namespace has only one."""
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
     return BUNDLE
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}",
-        "topics.lookup",
-        "Look up the broker that serves a topic",
-        _lookup,
-        response=Lookup,
-        query=LookupQuery,
-    ),
-    Route(
-        "GET",
-        "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle",
-        "namespaces.get",
-        "Get the bundle of a topic; a namespace has only one",
-        _bundle,
-        response=str,
-        media=TEXT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers",
-        "cluster.get",
-        "List the live brokers",
-        _brokers,
-        response=list[str],
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/leaderBroker",
-        "cluster.get",
-        "Get the leader, which balances the load",
-        _leader,
-        response=Leader,
-    ),
-    Route(
-        "POST",
-        "/admin/v2/brokers/{broker}/drain",
-        "brokers.drain",
-        "Move all topics to other brokers; repeat until none is left",
-        _drain,
-        response=Drain,
-    ),
-    Route(
-        "DELETE",
-        "/admin/v2/brokers/{broker}/drain",
-        "brokers.drain",
-        "Let a drained broker take topics again",
-        _resume,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/health",
-        "cluster.health",
-        "Return `ok` if this broker is serving",
-        _health,
-        response=str,
-        media=TEXT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/ready",
-        "cluster.health",
-        "Return `ok` if this broker is serving and connected to the metadata store",
-        _ready,
-        response=str,
-        media=TEXT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/configuration/runtime",
-        "cluster.get",
-        "Get the effective settings of this broker",
-        _configuration,
-        response=dict[str, str],
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/configuration/values",
-        "cluster.get",
-        "Get the settings changed at runtime; always empty",
-        _changed_configuration,
-        response=dict[str, str],
-    ),
-    Route(
-        "GET",
-        "/admin/v2/broker-stats/topics",
-        "cluster.state",
-        "Get the statistics of the topics that this broker serves",
-        _loaded_topics,
-        response=LoadedTopics,
-        query=ShortPage,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/version",
-        "cluster.get",
-        "Get Magnetar's version",
-        _version,
-        response=str,
-        media=TEXT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/brokers/{cluster}",
-        "cluster.get",
-        "List the live brokers",
-        _brokers,
-        response=list[str],
-    ),
-    Route(
-        "GET",
-        "/admin/v2/bookies/all",
-        "cluster.get",
-        "List all bookies, including those that are down",
-        _bookies,
-        response=Bookies,
-    ),
-)

@@ -1,11 +1,12 @@
-"""The definition of a REST route, and the call object that its handler receives."""
+"""A REST route, the decorator that declares it, and the call that its handler receives."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, Final, Literal
+from inspect import get_annotations
+from typing import Any, Final, Literal, TypeVar
 
 from broker.api.requests import Principal
 from broker.protocols.http.credentials import MESSAGING
@@ -17,6 +18,9 @@ from broker.service.gateway.gateway import GatewayRequest
 JSON: Final = "application/json"
 TEXT: Final = "text/plain"
 BYTES: Final = "application/octet-stream"
+
+Method = Literal["GET", "PUT", "POST", "DELETE"]
+Handler = TypeVar("Handler", bound=Callable[[Any], Awaitable[object]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +54,11 @@ class MessagingCall:
     is_disconnected: Callable[[], bool]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Route:
     """One endpoint of the REST API."""
 
-    method: Literal["GET", "PUT", "POST", "DELETE"]
+    method: Method
     path: str
     operation: str
     """The operation to authorize, as a key of `broker.access.rules.RULES`."""
@@ -84,3 +88,51 @@ class Route:
     def is_messaging(self) -> bool:
         """Whether the gateway serves the route, whose handler then takes a `MessagingCall`."""
         return self.path.startswith(MESSAGING)
+
+
+class RouteTable:
+    """The routes of one module, in the order in which they were added."""
+
+    def __init__(self) -> None:
+        self._routes: list[Route] = []
+
+    def __iter__(self) -> Iterator[Route]:
+        return iter(self._routes)
+
+    def add(
+        self,
+        method: Method,
+        path: str,
+        operation: str,
+        *,
+        summary: str = "",
+        response: Any = None,
+        scopes: Mapping[str, str] | None = None,
+        **options: Any,
+    ) -> Callable[[Handler], Handler]:
+        """Return a decorator that adds a route to its handler. `options` are fields of `Route`.
+
+        By default, `summary` is the first line of the handler's docstring, and `response` is its
+        return type.
+
+        `scopes` adds one route for each of its items, such as a tenant and the cluster. The key
+        replaces `{scope}` in the summary, and the value replaces it in the path.
+        """
+
+        def register(handler: Handler) -> Handler:
+            text = summary or (handler.__doc__ or "").partition("\n")[0].removesuffix(".")
+            returned = response or get_annotations(handler, eval_str=True)["return"]
+            for scope, prefix in (scopes or {"": ""}).items():
+                route = Route(
+                    method=method,
+                    path=path.replace("{scope}", prefix),
+                    operation=operation,
+                    summary=text.replace("{scope}", scope),
+                    handler=handler,
+                    response=returned,
+                    **options,
+                )
+                self._routes.append(route)
+            return handler
+
+        return register

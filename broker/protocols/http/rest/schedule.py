@@ -7,9 +7,10 @@ from typing import Final
 from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, Due, Model, Outcome, Schedule, Scheduled
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.scheduled_id import ScheduledId
 
+ROUTES: Final = RouteTable()
 SCHEDULE: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/schedule"
 
 
@@ -22,7 +23,9 @@ class Window(Model):
     page: str = ""
 
 
+@ROUTES.add("GET", SCHEDULE, "schedule.list", query=Window)
 async def _list(call: Call) -> Schedule:
+    """List the delayed messages that are not due yet."""
     found = await call.administration.topics.schedule.list(
         call.topic,
         from_ms=call.query.from_ms,
@@ -46,45 +49,19 @@ async def _list(call: Call) -> Schedule:
     )
 
 
+@ROUTES.add("DELETE", f"{SCHEDULE}/{{scheduled}}", "schedule.cancel")
 async def _cancel(call: Call) -> Outcome:
+    """Cancel a delayed message."""
     done = await call.administration.topics.schedule.cancel(
         call.topic, ScheduledId.parse(call.path["scheduled"])
     )
     return Outcome(outcome=done.value)
 
 
+@ROUTES.add("POST", f"{SCHEDULE}/{{scheduled}}", "schedule.move", body=Due)
 async def _move(call: Call) -> Outcome:
+    """Change the delivery time of a delayed message."""
     done = await call.administration.topics.schedule.move(
         call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms
     )
     return Outcome(outcome=done.value)
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        SCHEDULE,
-        "schedule.list",
-        "List the delayed messages that are not due yet",
-        _list,
-        response=Schedule,
-        query=Window,
-    ),
-    Route(
-        "DELETE",
-        f"{SCHEDULE}/{{scheduled}}",
-        "schedule.cancel",
-        "Cancel a delayed message",
-        _cancel,
-        response=Outcome,
-    ),
-    Route(
-        "POST",
-        f"{SCHEDULE}/{{scheduled}}",
-        "schedule.move",
-        "Change the delivery time of a delayed message",
-        _move,
-        response=Outcome,
-        body=Due,
-    ),
-)

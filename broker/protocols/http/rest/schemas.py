@@ -10,7 +10,7 @@ from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, MapOf, Model
 from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.schemas.definitions import identity_of, normalized
 from broker.schemas.files import SchemaFile
 from broker.service.administration.schemas import Named
@@ -18,6 +18,7 @@ from magnetar.errors import IncompatibleSchema, ResourceNotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 
+ROUTES: Final = RouteTable()
 SCHEMAS: Final = "/admin/v2/schemas/{tenant}/{namespace}/{topic}"
 
 
@@ -122,12 +123,28 @@ async def _of_file(call: Call) -> SchemaInfo:
     return await call.administration.schema_lists.schema_in(_topic(call), SchemaFile(_schema(call)))
 
 
+@ROUTES.add("GET", "/admin/v2/subjects", "schemas.find", query=ScopedQuery)
 async def _subjects(call: Call) -> SubjectPage:
+    """List the topics' schemas and Confluent's subjects."""
     query, schemas = call.query, call.administration.schema_lists
     return SubjectPage(**asdict(await schemas.list(query.tenant, query.namespace, query.request())))
 
 
+@ROUTES.add(
+    "GET",
+    "/admin/v2/subjects/{tenant}/{namespace}/{subject}/diff",
+    "schemas.find",
+    query=ComparedVersions,
+)
+@ROUTES.add(
+    "GET",
+    f"{SCHEMAS}/diff",
+    "schemas.get",
+    summary="Compare two versions of the schema",
+    query=ComparedVersions,
+)
 async def _diff(call: Call) -> SchemaDiff:
+    """Compare two versions of a subject, which count from 1."""
     subject = call.path.get("subject", "")
     named = Named.of("" if subject else call.topic, call.namespace, subject)
     versions = await call.administration.schema_lists.versions(named)
@@ -144,26 +161,51 @@ def _stored(one: SchemaVersion) -> StoredSchema:
     )
 
 
+@ROUTES.add("GET", f"{SCHEMAS}/schema", "schemas.get")
+@ROUTES.add(
+    "GET", f"{SCHEMAS}/schema/{{version}}", "schemas.get", summary="Get one version of the schema"
+)
 async def _get(call: Call) -> StoredSchema:
+    """Get the latest schema."""
     return _stored(await call.administration.schemas.get(_topic(call), call.path.get("version")))
 
 
+@ROUTES.add("GET", f"{SCHEMAS}/schemas", "schemas.get")
 async def _list(call: Call) -> StoredSchemas:
+    """List the versions."""
     history = await call.administration.schemas.history(_topic(call))
     return StoredSchemas(get_schema_responses=[*map(_stored, history.current)])
 
 
+@ROUTES.add(
+    "POST",
+    f"{SCHEMAS}/schema",
+    "schemas.upload",
+    body=NewSchema,
+    bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+)
 async def _upload(call: Call) -> SchemaNumber:
+    """Add a version, unless the topic has this schema."""
     found = await call.administration.schemas.register(_topic(call), await _of_file(call))
     return SchemaNumber(version=found.version)
 
 
+@ROUTES.add("DELETE", f"{SCHEMAS}/schema", "schemas.delete", query=SchemaDeletion)
 async def _delete(call: Call) -> SchemaNumber:
+    """Delete all versions."""
     last = await call.administration.schemas.delete(_topic(call), force=call.query.force)
     return SchemaNumber(version=last)
 
 
+@ROUTES.add(
+    "POST",
+    f"{SCHEMAS}/compatibility",
+    "schemas.check",
+    body=NewSchema,
+    bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+)
 async def _check(call: Call) -> Compatibility:
+    """Check whether a schema is compatible."""
     reason = ""
     try:
         await call.administration.schemas.check(_topic(call), await _of_file(call))
@@ -178,89 +220,17 @@ async def _check(call: Call) -> Compatibility:
     )
 
 
+@ROUTES.add(
+    "POST",
+    f"{SCHEMAS}/version",
+    "schemas.get",
+    body=NewSchema,
+    bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
+)
 async def _find(call: Call) -> SchemaNumber:
+    """Find the version of a schema."""
     wanted = identity_of(normalized(_schema(call)))
     for one in (await call.administration.schemas.history(_topic(call))).current:
         if identity_of(one.schema) == wanted:
             return SchemaNumber(version=one.version)
     raise ResourceNotFound(f"{call.topic} does not have this schema")
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/subjects",
-        "schemas.find",
-        "List the topics' schemas and Confluent's subjects",
-        _subjects,
-        SubjectPage,
-        query=ScopedQuery,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/subjects/{tenant}/{namespace}/{subject}/diff",
-        "schemas.find",
-        "Compare two versions of a subject, which count from 1",
-        _diff,
-        SchemaDiff,
-        query=ComparedVersions,
-    ),
-    Route(
-        "GET",
-        f"{SCHEMAS}/diff",
-        "schemas.get",
-        "Compare two versions of the schema",
-        _diff,
-        SchemaDiff,
-        query=ComparedVersions,
-    ),
-    Route("GET", f"{SCHEMAS}/schema", "schemas.get", "Get the latest schema", _get, StoredSchema),
-    Route(
-        "GET",
-        f"{SCHEMAS}/schema/{{version}}",
-        "schemas.get",
-        "Get one version of the schema",
-        _get,
-        StoredSchema,
-    ),
-    Route("GET", f"{SCHEMAS}/schemas", "schemas.get", "List the versions", _list, StoredSchemas),
-    Route(
-        "POST",
-        f"{SCHEMAS}/schema",
-        "schemas.upload",
-        "Add a version, unless the topic has this schema",
-        _upload,
-        SchemaNumber,
-        body=NewSchema,
-        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
-    ),
-    Route(
-        "DELETE",
-        f"{SCHEMAS}/schema",
-        "schemas.delete",
-        "Delete all versions",
-        _delete,
-        SchemaNumber,
-        query=SchemaDeletion,
-    ),
-    Route(
-        "POST",
-        f"{SCHEMAS}/compatibility",
-        "schemas.check",
-        "Check whether a schema is compatible",
-        _check,
-        Compatibility,
-        body=NewSchema,
-        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
-    ),
-    Route(
-        "POST",
-        f"{SCHEMAS}/version",
-        "schemas.get",
-        "Find the version of a schema",
-        _find,
-        SchemaNumber,
-        body=NewSchema,
-        bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
-    ),
-)

@@ -5,15 +5,18 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from aiohttp import web
+
 from broker.protocols.http.rest.messages import message_response, place_of
 from broker.protocols.http.rest.models import Force, Model, Page, Position, ResetPosition
 from broker.protocols.http.rest.paging import Listed, page_of
-from broker.protocols.http.rest.route import BYTES, Call, Route
+from broker.protocols.http.rest.route import BYTES, Call, RouteTable
 from broker.service.administration.interface import SubscriptionOperations
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
 
+ROUTES: Final = RouteTable()
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
 SUBSCRIPTION: Final = f"{TOPIC}/subscription/{{subscription}}"
 
@@ -28,11 +31,15 @@ def _of(call: Call) -> SubscriptionOperations:
     return call.administration.topics.subscriptions
 
 
+@ROUTES.add("GET", f"{TOPIC}/subscriptions", "subscriptions.list", response=list[str], query=Page)
 async def _list(call: Call) -> Listed:
+    """List the subscriptions of a topic."""
     return page_of(await _of(call).list(call.topic), call.query)
 
 
+@ROUTES.add("PUT", SUBSCRIPTION, "subscriptions.create", body=Position | None, query=Replicated)
 async def _create(call: Call) -> None:
+    """Create a subscription; without a body it starts after the last message."""
     name = call.path["subscription"]
     await _of(call).create(call.topic, name, place_of(call.body, call.topic))
     if call.query.replicated:
@@ -44,33 +51,47 @@ async def _create(call: Call) -> None:
             raise
 
 
+@ROUTES.add("DELETE", SUBSCRIPTION, "subscriptions.delete", query=Force)
 async def _delete(call: Call) -> None:
+    """Delete a subscription."""
     await _of(call).delete(call.topic, call.path["subscription"], call.query.force)
 
 
+@ROUTES.add("POST", f"{SUBSCRIPTION}/skip_all", "subscriptions.clear_backlog")
 async def _skip_all(call: Call) -> None:
+    """Clear the backlog of a subscription."""
     await _of(call).clear_backlog(call.topic, call.path["subscription"])
 
 
+@ROUTES.add("POST", f"{SUBSCRIPTION}/skip/{{messages}}", "subscriptions.skip")
 async def _skip(call: Call) -> None:
+    """Skip a number of messages in each partition."""
     await _of(call).skip(call.topic, call.path["subscription"], call.path["messages"])
 
 
+@ROUTES.add("POST", f"{SUBSCRIPTION}/expireMessages/{{seconds}}", "subscriptions.expire")
 async def _expire(call: Call) -> None:
+    """Expire a subscription's messages that are older than a number of seconds."""
     await _of(call).expire(call.topic, call.path["subscription"], call.path["seconds"] * 1_000)
 
 
+@ROUTES.add("POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", "subscriptions.expire")
 async def _expire_all(call: Call) -> None:
+    """Expire messages older than a number of seconds in all subscriptions."""
     for name in await _of(call).list(call.topic):
         await _of(call).expire(call.topic, name, call.path["seconds"] * 1_000)
 
 
+@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}", "subscriptions.seek")
 async def _reset_to_time(call: Call) -> None:
+    """Reset a subscription to the first message stored at or after a time."""
     time_ms = call.path["milliseconds"]
     await _of(call).seek(call.topic, call.path["subscription"], time_ms or InitialPosition.Earliest)
 
 
+@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor", "subscriptions.seek", body=ResetPosition)
 async def _reset_to_message(call: Call) -> None:
+    """Reset a subscription to a message."""
     if isinstance(call.body, ResetPosition) and call.body.excluded:
         raise NotSupported(
             "`excluded` is not supported; omit it, and give the position of the next message"
@@ -78,11 +99,17 @@ async def _reset_to_message(call: Call) -> None:
     await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
 
 
+@ROUTES.add("GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.stats")
 async def _is_replicated(call: Call) -> dict[str, bool]:
+    """Get whether the subscription is replicated."""
     return {call.topic: (await _of(call).stats(call.topic, call.path["subscription"])).replicated}
 
 
+@ROUTES.add(
+    "POST", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.replicate", body=bool
+)
 async def _replicate(call: Call) -> None:
+    """Replicate the subscription to the topic's other clusters."""
     if call.body:
         await _of(call).replicate(call.topic, call.path["subscription"])
     elif (await _is_replicated(call))[call.topic]:
@@ -91,7 +118,11 @@ async def _replicate(call: Call) -> None:
         )
 
 
-async def _peek(call: Call) -> object:
+@ROUTES.add(
+    "GET", f"{SUBSCRIPTION}/position/{{number}}", "subscriptions.peek", response=bytes, media=BYTES
+)
+async def _peek(call: Call) -> web.Response:
+    """Peek at the Nth unacknowledged message, counting from 1."""
     number = call.path["number"]
     if not 1 <= number <= PEEK_MESSAGES_MAX:
         raise InvalidArgument(f"the position must be from 1 to {PEEK_MESSAGES_MAX}, not {number}")
@@ -102,101 +133,3 @@ async def _peek(call: Call) -> object:
             f" {call.path['subscription']} on {call.topic}"
         )
     return message_response(found[number - 1])
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        f"{TOPIC}/subscriptions",
-        "subscriptions.list",
-        "List the subscriptions of a topic",
-        _list,
-        response=list[str],
-        query=Page,
-    ),
-    Route(
-        "PUT",
-        SUBSCRIPTION,
-        "subscriptions.create",
-        "Create a subscription; without a body it starts after the last message",
-        _create,
-        body=Position | None,
-        query=Replicated,
-    ),
-    Route(
-        "DELETE",
-        SUBSCRIPTION,
-        "subscriptions.delete",
-        "Delete a subscription",
-        _delete,
-        query=Force,
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/skip_all",
-        "subscriptions.clear_backlog",
-        "Clear the backlog of a subscription",
-        _skip_all,
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/skip/{{messages}}",
-        "subscriptions.skip",
-        "Skip a number of messages in each partition",
-        _skip,
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/expireMessages/{{seconds}}",
-        "subscriptions.expire",
-        "Expire a subscription's messages that are older than a number of seconds",
-        _expire,
-    ),
-    Route(
-        "POST",
-        f"{TOPIC}/all_subscription/expireMessages/{{seconds}}",
-        "subscriptions.expire",
-        "Expire messages older than a number of seconds in all subscriptions",
-        _expire_all,
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}",
-        "subscriptions.seek",
-        "Reset a subscription to the first message stored at or after a time",
-        _reset_to_time,
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/resetcursor",
-        "subscriptions.seek",
-        "Reset a subscription to a message",
-        _reset_to_message,
-        body=ResetPosition,
-    ),
-    Route(
-        "GET",
-        f"{SUBSCRIPTION}/replicatedSubscriptionStatus",
-        "subscriptions.stats",
-        "Get whether the subscription is replicated",
-        _is_replicated,
-        response=dict[str, bool],
-    ),
-    Route(
-        "POST",
-        f"{SUBSCRIPTION}/replicatedSubscriptionStatus",
-        "subscriptions.replicate",
-        "Replicate the subscription to the topic's other clusters",
-        _replicate,
-        body=bool,
-    ),
-    Route(
-        "GET",
-        f"{SUBSCRIPTION}/position/{{number}}",
-        "subscriptions.peek",
-        "Peek at the Nth unacknowledged message, counting from 1",
-        _peek,
-        response=bytes,
-        media=BYTES,
-    ),
-)

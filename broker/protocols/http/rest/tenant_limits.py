@@ -8,8 +8,9 @@ from typing import Final
 from pydantic import ConfigDict, StrictInt
 
 from broker.protocols.http.rest.models import Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 
+ROUTES: Final = RouteTable()
 TENANT: Final = "/admin/v2/tenants/{tenant}"
 
 
@@ -40,42 +41,20 @@ class TenantUsage(Model):
     users: int
 
 
+@ROUTES.add("GET", f"{TENANT}/limits", "tenants.get")
 async def _get(call: Call) -> TenantLimits:
+    """Get a tenant's limits."""
     return TenantLimits(**asdict(await call.administration.tenant_limits.get(call.path["tenant"])))
 
 
+@ROUTES.add("POST", f"{TENANT}/limits", "tenants.update", body=TenantLimits)
 async def _set(call: Call) -> None:
+    """Change a tenant's limits."""
     changes = {name: value for name, value in call.body if value is not None}
     await call.administration.tenant_limits.set(call.path["tenant"], changes)
 
 
+@ROUTES.add("GET", f"{TENANT}/usage", "tenants.get")
 async def _usage(call: Call) -> TenantUsage:
+    """Get how much of its limits a tenant uses."""
     return TenantUsage(**asdict(await call.administration.tenant_limits.usage(call.path["tenant"])))
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        f"{TENANT}/limits",
-        "tenants.get",
-        "Get a tenant's limits",
-        _get,
-        response=TenantLimits,
-    ),
-    Route(
-        "POST",
-        f"{TENANT}/limits",
-        "tenants.update",
-        "Change a tenant's limits",
-        _set,
-        body=TenantLimits,
-    ),
-    Route(
-        "GET",
-        f"{TENANT}/usage",
-        "tenants.get",
-        "Get how much of its limits a tenant uses",
-        _usage,
-        response=TenantUsage,
-    ),
-)

@@ -24,14 +24,17 @@ from broker.protocols.http.rest.pulsar_policies import (
     changes_of,
     namespace_policies,
 )
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.errors import InvalidArgument, NotSupported
 
+ROUTES: Final = RouteTable()
 TENANT: Final = "/admin/v2/tenants/{tenant}"
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
 
 
+@ROUTES.add("GET", "/admin/v2/tenants", "tenants.list", response=list[str], query=Page)
 async def _tenants(call: Call) -> Listed:
+    """List the tenants."""
     return page_of(await call.administration.tenants.list_tenants(), call.query)
 
 
@@ -41,7 +44,9 @@ async def _check_clusters(call: Call, wanted: Tenant, stored: Iterable[str] = ()
         raise InvalidArgument(f"unknown cluster {min(unknown)}; known clusters: {', '.join(known)}")
 
 
+@ROUTES.add("GET", TENANT, "tenants.get")
 async def _tenant(call: Call) -> Tenant:
+    """Get a tenant."""
     tenant = await call.administration.tenants.get_tenant(call.path["tenant"])
     return Tenant(
         admin_roles=[*tenant.admin_roles],
@@ -49,7 +54,9 @@ async def _tenant(call: Call) -> Tenant:
     )
 
 
+@ROUTES.add("PUT", TENANT, "tenants.create", body=Tenant | None)
 async def _create_tenant(call: Call) -> None:
+    """Create a tenant."""
     wanted: Tenant = call.body or Tenant()
     await _check_clusters(call, wanted)
     await call.administration.tenants.create_tenant(
@@ -59,7 +66,9 @@ async def _create_tenant(call: Call) -> None:
     )
 
 
+@ROUTES.add("POST", TENANT, "tenants.update", body=Tenant)
 async def _update_tenant(call: Call) -> None:
+    """Change a tenant."""
     wanted: Tenant = call.body
     before = await call.administration.tenants.get_tenant(call.path["tenant"])
     await _check_clusters(call, wanted, before.allowed_clusters)
@@ -75,17 +84,25 @@ def _refuse_force(call: Call, inside: str) -> None:
         raise NotSupported(f"`force` is not supported; delete the {inside} first, and omit `force`")
 
 
+@ROUTES.add("DELETE", TENANT, "tenants.delete", query=Force, in_use=HTTPStatus.CONFLICT)
 async def _delete_tenant(call: Call) -> None:
+    """Delete a tenant without namespaces."""
     _refuse_force(call, "namespaces")
     await call.administration.tenants.delete_tenant(call.path["tenant"])
 
 
+@ROUTES.add(
+    "GET", "/admin/v2/namespaces/{tenant}", "namespaces.list", response=list[str], query=Page
+)
 async def _namespaces(call: Call) -> Listed:
+    """List the namespaces of a tenant."""
     names = await call.administration.tenants.list_namespaces(call.path["tenant"])
     return page_of(names, call.query)
 
 
+@ROUTES.add("GET", NAMESPACE, "namespaces.get")
 async def _namespace(call: Call) -> NamespacePolicies:
+    """Get the policies of a namespace, by Pulsar's names."""
     found = await call.administration.tenants.get_namespace(
         call.path["tenant"], call.path["namespace"]
     )
@@ -98,7 +115,9 @@ async def _namespace(call: Call) -> NamespacePolicies:
     )
 
 
+@ROUTES.add("PUT", NAMESPACE, "namespaces.create", body=NamespacePolicies | None)
 async def _create_namespace(call: Call) -> None:
+    """Create a namespace."""
     wanted: NamespacePolicies = call.body or NamespacePolicies()
     check_store(call, wanted.offload_policies)
     policies = changes_of(
@@ -116,7 +135,9 @@ async def _create_namespace(call: Call) -> None:
         await call.administration.permissions.grant_all(call.namespace, grants)
 
 
+@ROUTES.add("DELETE", NAMESPACE, "namespaces.delete", query=Force, in_use=HTTPStatus.CONFLICT)
 async def _delete_namespace(call: Call) -> None:
+    """Delete a namespace without topics."""
     _refuse_force(call, "topics")
     await call.administration.namespace_deletion.delete(call.path["tenant"], call.path["namespace"])
 
@@ -125,7 +146,9 @@ async def _exists(call: Call) -> None:
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
 
 
+@ROUTES.add("GET", f"{NAMESPACE}/replication", "namespaces.get", response=list[str])
 async def _replication(call: Call) -> object:
+    """Get the replication clusters of a namespace."""
     found = await call.administration.tenants.get_namespace(
         call.path["tenant"], call.path["namespace"]
     )
@@ -141,96 +164,22 @@ def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
     return REPLICATION.write(clusters if others else None)
 
 
+@ROUTES.add(
+    "POST",
+    f"{NAMESPACE}/replication",
+    "namespaces.update",
+    body=ListOf[str],
+    bad_value=HTTPStatus.FORBIDDEN,
+)
 async def _replicate(call: Call) -> None:
+    """Set the replication clusters of a namespace."""
     await call.administration.tenants.change_namespace_policies(
         call.path["tenant"], call.path["namespace"], _replicating_to(call, call.body)
     )
 
 
+@ROUTES.add("GET", f"{NAMESPACE}/bundles", "namespaces.get")
 async def _bundles(call: Call) -> Bundles:
+    """Get the bundles of a namespace; there is always exactly one."""
     await _exists(call)
     return Bundles()
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/tenants",
-        "tenants.list",
-        "List the tenants",
-        _tenants,
-        response=list[str],
-        query=Page,
-    ),
-    Route("GET", TENANT, "tenants.get", "Get a tenant", _tenant, response=Tenant),
-    Route("PUT", TENANT, "tenants.create", "Create a tenant", _create_tenant, body=Tenant | None),
-    Route("POST", TENANT, "tenants.update", "Change a tenant", _update_tenant, body=Tenant),
-    Route(
-        "DELETE",
-        TENANT,
-        "tenants.delete",
-        "Delete a tenant without namespaces",
-        _delete_tenant,
-        query=Force,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        "/admin/v2/namespaces/{tenant}",
-        "namespaces.list",
-        "List the namespaces of a tenant",
-        _namespaces,
-        response=list[str],
-        query=Page,
-    ),
-    Route(
-        "GET",
-        NAMESPACE,
-        "namespaces.get",
-        "Get the policies of a namespace, by Pulsar's names",
-        _namespace,
-        response=NamespacePolicies,
-    ),
-    Route(
-        "PUT",
-        NAMESPACE,
-        "namespaces.create",
-        "Create a namespace",
-        _create_namespace,
-        body=NamespacePolicies | None,
-    ),
-    Route(
-        "DELETE",
-        NAMESPACE,
-        "namespaces.delete",
-        "Delete a namespace without topics",
-        _delete_namespace,
-        query=Force,
-        in_use=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "GET",
-        f"{NAMESPACE}/replication",
-        "namespaces.get",
-        "Get the replication clusters of a namespace",
-        _replication,
-        response=list[str],
-    ),
-    Route(
-        "POST",
-        f"{NAMESPACE}/replication",
-        "namespaces.update",
-        "Set the replication clusters of a namespace",
-        _replicate,
-        body=ListOf[str],
-        bad_value=HTTPStatus.FORBIDDEN,
-    ),
-    Route(
-        "GET",
-        f"{NAMESPACE}/bundles",
-        "namespaces.get",
-        "Get the bundles of a namespace; there is always exactly one",
-        _bundles,
-        response=Bundles,
-    ),
-)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Final, Literal
 
+from aiohttp import web
 from pydantic import Field
 
 from broker.protocols.http.rest.messages import message_response, position_of
@@ -21,7 +22,7 @@ from broker.protocols.http.rest.models import (
     Position,
 )
 from broker.protocols.http.rest.paging import Listed, next_part
-from broker.protocols.http.rest.route import BYTES, Call, Route
+from broker.protocols.http.rest.route import BYTES, Call, RouteTable
 from broker.protocols.http.rest.statistics import (
     Details,
     Internal,
@@ -44,6 +45,7 @@ from magnetar.errors import (
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 
+ROUTES: Final = RouteTable()
 NAMESPACE: Final = "/admin/v2/{domain}/{tenant}/{namespace}"
 TOPIC: Final = f"{NAMESPACE}/{{topic}}"
 
@@ -102,24 +104,46 @@ async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = F
     return Listed(names, next_part(call.query, after))
 
 
+@ROUTES.add(
+    "GET",
+    "/admin/v2/namespaces/{tenant}/{namespace}/topics",
+    "topics.list",
+    response=list[str],
+    query=Domains,
+)
 async def _topics_of_namespace(call: Call) -> Listed:
+    """List the topics of a namespace, with one name per partition."""
     chosen = {"PERSISTENT": ("persistent",), "NON_PERSISTENT": ("non-persistent",)}
     return await _listed(call, chosen.get(call.query.mode, ("persistent", "non-persistent")))
 
 
+@ROUTES.add("GET", NAMESPACE, "topics.list", response=list[str], query=TopicsPage)
 async def _topics(call: Call) -> Listed:
+    """List the topics of a namespace, with one name per partition."""
     return await _listed(call, (call.path["domain"],))
 
 
+@ROUTES.add("GET", f"{NAMESPACE}/partitioned", "topics.list", response=list[str], query=TopicsPage)
 async def _partitioned_topics(call: Call) -> Listed:
+    """List the partitioned topics of a namespace."""
     return await _listed(call, (call.path["domain"],), partitioned=True)
 
 
+@ROUTES.add("PUT", TOPIC, "topics.create", body=MapOf[str, str] | None)
 async def _create(call: Call) -> None:
+    """Create a topic without partitions; the body has its properties."""
     await call.administration.topics.topics.create(call.topic, 0, call.body)
 
 
+@ROUTES.add(
+    "PUT",
+    f"{TOPIC}/partitions",
+    "topics.create",
+    body=Partitions | PartitionedTopic,
+    bad_value=HTTPStatus.NOT_ACCEPTABLE,
+)
 async def _create_partitioned(call: Call) -> None:
+    """Create a partitioned topic."""
     wanted = call.body
     if isinstance(wanted, int):
         wanted = PartitionedTopic(partitions=wanted)
@@ -131,8 +155,12 @@ async def _create_partitioned(call: Call) -> None:
     await call.administration.topics.topics.create(call.topic, wanted.partitions, wanted.properties)
 
 
+@ROUTES.add("GET", f"{TOPIC}/partitions", "topics.get", query=Creation)
 async def _partitions(call: Call) -> PartitionedTopic:
-    """Return a topic's partition count, which clients request before they produce or consume."""
+    """Get the number of partitions of a topic; 0 means not partitioned.
+
+    Clients request it before they produce or consume.
+    """
     name = TopicName.parse(call.topic)
     topics = call.administration.topics.topics
     try:
@@ -148,19 +176,29 @@ async def _partitions(call: Call) -> PartitionedTopic:
     return PartitionedTopic(partitions=(made.layout or made).partitions)
 
 
+@ROUTES.add("GET", f"{TOPIC}/properties", "topics.get", response=dict[str, str])
 async def _properties(call: Call) -> Mapping[str, str]:
+    """Get the properties of a topic."""
     return (await call.administration.topics.topics.get(call.topic)).properties
 
 
+@ROUTES.add("POST", f"{TOPIC}/resize", "topics.resize", body=Partitions)
 async def _resize(call: Call) -> None:
+    """Add or remove partitions, and keep each key in order."""
     await call.administration.topics.topics.resize(call.topic, call.body)
 
 
+@ROUTES.add(
+    "POST", f"{TOPIC}/partitions", "topics.grow", body=Partitions, bad_value=HTTPStatus.CONFLICT
+)
 async def _grow(call: Call) -> None:
+    """Increase the number of partitions of a topic; use resize to keep keys in order."""
     await call.administration.topics.topics.grow(call.topic, call.body)
 
 
+@ROUTES.add("DELETE", TOPIC, "topics.delete", query=Force)
 async def _delete(call: Call, *, partitioned: bool = False) -> None:
+    """Delete a topic with its messages."""
     topics = call.administration.topics.topics
     if TopicName.parse(call.topic).persistent:
         with suppress(TopicNotFound):  # an interrupted deletion is finished below
@@ -173,7 +211,9 @@ async def _delete(call: Call, *, partitioned: bool = False) -> None:
     await topics.delete(call.topic, call.query.force)
 
 
+@ROUTES.add("DELETE", f"{TOPIC}/partitions", "topics.delete", query=Force)
 async def _delete_partitioned(call: Call) -> None:
+    """Delete a topic with its partitions."""
     await _delete(call, partitioned=True)
 
 
@@ -181,11 +221,15 @@ async def _stats(call: Call) -> TopicStats:
     return await call.administration.topics.topics.stats(call.topic)
 
 
+@ROUTES.add("GET", f"{TOPIC}/stats", "topics.stats", query=Details)
 async def _statistics(call: Call) -> Topic:
+    """Get a topic's rates, sizes, producers and subscriptions."""
     return topic_statistics(await _stats(call), call.query)
 
 
+@ROUTES.add("GET", f"{TOPIC}/partitioned-stats", "topics.stats", query=EachPartition)
 async def _partitioned_statistics(call: Call) -> Partitioned:
+    """Get the statistics of a partitioned topic."""
     return partitioned_statistics(await _stats(call), call.query, each=call.query.per_partition)
 
 
@@ -206,12 +250,16 @@ async def _last_id(call: Call) -> MessageId | None:
     return next(iter(await call.administration.topics.messages.last_ids(call.topic)), None)
 
 
+@ROUTES.add("GET", f"{TOPIC}/internalStats", "topics.stats")
 async def _internal_statistics(call: Call) -> Internal:
+    """Get the ledgers and cursors of a topic."""
     last = position_of(await _last_id(call))
     return internal_statistics(await _stats(call), last)
 
 
+@ROUTES.add("GET", f"{TOPIC}/partitioned-internalStats", "topics.stats")
 async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
+    """Get the ledgers and cursors of each partition."""
     last_ids = await call.administration.topics.messages.last_ids(call.topic)
     last = {one.partition: one for one in last_ids}
     partitions = (await _stats(call)).partitions
@@ -226,11 +274,15 @@ async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
     )
 
 
+@ROUTES.add("GET", f"{TOPIC}/lastMessageId", "messages.last_ids")
 async def _last_message_id(call: Call) -> Position:
+    """Get the id of the newest message; -1 means that there is none."""
     return position_of(await _last_id(call))
 
 
+@ROUTES.add("GET", f"{TOPIC}/messageid/{{milliseconds}}", "messages.first_ids")
 async def _first_message_id(call: Call) -> Position:
+    """Get the id of the first message stored at or after a time."""
     await _refuse_partitioned(call)
     from_ms = call.path["milliseconds"]
     found = await call.administration.topics.messages.first_ids(call.topic, from_ms)
@@ -241,38 +293,59 @@ async def _first_message_id(call: Call) -> Position:
     return position_of(found[0])
 
 
+@ROUTES.add("PUT", f"{TOPIC}/unload", "topics.unload")
 async def _unload(call: Call) -> None:
+    """Unload a topic; its next use loads it again."""
     await call.administration.topics.topics.unload(call.topic)
 
 
+@ROUTES.add("POST", f"{TOPIC}/terminate", "topics.terminate")
 async def _terminate(call: Call) -> Position:
+    """Terminate a topic permanently, and return the id of its last message."""
     await _refuse_partitioned(call)
     last = await call.administration.topics.topics.terminate(call.topic)
     return position_of(next(iter(last), None))
 
 
+@ROUTES.add("POST", f"{TOPIC}/terminate/partitions", "topics.terminate")
 async def _terminate_partitions(call: Call) -> dict[int, Position]:
+    """Terminate a partitioned topic, and return the last id of each non-empty partition."""
     if not (await call.administration.topics.topics.get(call.topic)).partitions:
         raise NotSupported(f"{call.topic} is not partitioned; leave /partitions out of the path")
     last = await call.administration.topics.topics.terminate(call.topic)
     return {message_id.partition: position_of(message_id) for message_id in last}
 
 
+@ROUTES.add("PUT", f"{TOPIC}/compaction", "topics.compact")
 async def _compact(call: Call) -> None:
+    """Start to compact a topic."""
     await call.administration.topics.topics.compact(call.topic)
 
 
+@ROUTES.add("GET", f"{TOPIC}/compaction", "topics.stats")
 async def _compaction(call: Call) -> CompactionStatus:
+    """Get the status of a topic's compaction."""
     state = (await call.administration.topics.topics.stats(call.topic)).compaction
     state = state or CompactionStats()
     return CompactionStatus.model_validate({"status": state.status, "last_error": state.last_error})
 
 
+@ROUTES.add("DELETE", f"{TOPIC}/truncate", "topics.truncate")
 async def _truncate(call: Call) -> None:
+    """Delete all messages of a topic."""
     await call.administration.topics.topics.truncate(call.topic)
 
 
-async def _message(call: Call) -> object:
+@ROUTES.add(
+    "GET",
+    f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
+    "messages.get",
+    response=bytes,
+    media=BYTES,
+    query=InBatch,
+)
+async def _message(call: Call) -> web.Response:
+    """Get the payload of a message, with its properties in headers."""
     place = MessageId(
         TopicName.parse(call.topic).partition,
         call.path["ledger"],
@@ -280,195 +353,3 @@ async def _message(call: Call) -> object:
         call.query.batch_index,
     )
     return message_response(await call.administration.topics.messages.get(call.topic, place))
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        "/admin/v2/namespaces/{tenant}/{namespace}/topics",
-        "topics.list",
-        "List the topics of a namespace, with one name per partition",
-        _topics_of_namespace,
-        response=list[str],
-        query=Domains,
-    ),
-    Route(
-        "GET",
-        NAMESPACE,
-        "topics.list",
-        "List the topics of a namespace, with one name per partition",
-        _topics,
-        response=list[str],
-        query=TopicsPage,
-    ),
-    Route(
-        "GET",
-        f"{NAMESPACE}/partitioned",
-        "topics.list",
-        "List the partitioned topics of a namespace",
-        _partitioned_topics,
-        response=list[str],
-        query=TopicsPage,
-    ),
-    Route(
-        "PUT",
-        TOPIC,
-        "topics.create",
-        "Create a topic without partitions; the body has its properties",
-        _create,
-        body=MapOf[str, str] | None,
-    ),
-    Route(
-        "DELETE", TOPIC, "topics.delete", "Delete a topic with its messages", _delete, query=Force
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/partitions",
-        "topics.get",
-        "Get the number of partitions of a topic; 0 means not partitioned",
-        _partitions,
-        response=PartitionedTopic,
-        query=Creation,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/properties",
-        "topics.get",
-        "Get the properties of a topic",
-        _properties,
-        response=dict[str, str],
-    ),
-    Route(
-        "PUT",
-        f"{TOPIC}/partitions",
-        "topics.create",
-        "Create a partitioned topic",
-        _create_partitioned,
-        body=Partitions | PartitionedTopic,
-        bad_value=HTTPStatus.NOT_ACCEPTABLE,
-    ),
-    Route(
-        "POST",
-        f"{TOPIC}/partitions",
-        "topics.grow",
-        "Increase the number of partitions of a topic; use resize to keep keys in order",
-        _grow,
-        body=Partitions,
-        bad_value=HTTPStatus.CONFLICT,
-    ),
-    Route(
-        "POST",
-        f"{TOPIC}/resize",
-        "topics.resize",
-        "Add or remove partitions, and keep each key in order",
-        _resize,
-        body=Partitions,
-    ),
-    Route(
-        "DELETE",
-        f"{TOPIC}/partitions",
-        "topics.delete",
-        "Delete a topic with its partitions",
-        _delete_partitioned,
-        query=Force,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/stats",
-        "topics.stats",
-        "Get a topic's rates, sizes, producers and subscriptions",
-        _statistics,
-        response=Topic,
-        query=Details,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/partitioned-stats",
-        "topics.stats",
-        "Get the statistics of a partitioned topic",
-        _partitioned_statistics,
-        response=Partitioned,
-        query=EachPartition,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/internalStats",
-        "topics.stats",
-        "Get the ledgers and cursors of a topic",
-        _internal_statistics,
-        response=Internal,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/partitioned-internalStats",
-        "topics.stats",
-        "Get the ledgers and cursors of each partition",
-        _partitioned_internal_statistics,
-        response=PartitionedInternal,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/lastMessageId",
-        "messages.last_ids",
-        "Get the id of the newest message; -1 means that there is none",
-        _last_message_id,
-        response=Position,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/messageid/{{milliseconds}}",
-        "messages.first_ids",
-        "Get the id of the first message stored at or after a time",
-        _first_message_id,
-        response=Position,
-    ),
-    Route(
-        "PUT",
-        f"{TOPIC}/unload",
-        "topics.unload",
-        "Unload a topic; its next use loads it again",
-        _unload,
-    ),
-    Route(
-        "POST",
-        f"{TOPIC}/terminate",
-        "topics.terminate",
-        "Terminate a topic permanently, and return the id of its last message",
-        _terminate,
-        response=Position,
-    ),
-    Route(
-        "POST",
-        f"{TOPIC}/terminate/partitions",
-        "topics.terminate",
-        "Terminate a partitioned topic, and return the last id of each non-empty partition",
-        _terminate_partitions,
-        response=dict[int, Position],
-    ),
-    Route("PUT", f"{TOPIC}/compaction", "topics.compact", "Start to compact a topic", _compact),
-    Route(
-        "GET",
-        f"{TOPIC}/compaction",
-        "topics.stats",
-        "Get the status of a topic's compaction",
-        _compaction,
-        response=CompactionStatus,
-    ),
-    Route(
-        "DELETE",
-        f"{TOPIC}/truncate",
-        "topics.truncate",
-        "Delete all messages of a topic",
-        _truncate,
-    ),
-    Route(
-        "GET",
-        f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
-        "messages.get",
-        "Get the payload of a message, with its properties in headers",
-        _message,
-        response=bytes,
-        media=BYTES,
-        query=InBatch,
-    ),
-)

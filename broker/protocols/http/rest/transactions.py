@@ -13,10 +13,11 @@ from broker.features.transactions.api import (
 )
 from broker.protocols.http.rest.models import Lookup, Model, PartitionedTopic
 from broker.protocols.http.rest.processes import LookupQuery, lookup_result
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from broker.protocols.http.rest.topics import Creation
 from magnetar.errors import ResourceNotFound, TransactionNotFound
 
+ROUTES: Final = RouteTable()
 _ASSIGNMENT: Final = PULSAR_ASSIGNMENT.replace("://", "/")
 
 State = Literal["OPEN", "COMMITTING", "ABORTING"]
@@ -37,15 +38,28 @@ class TransactionMetadata(Model):
     acked_partitions: dict[str, dict[str, dict[str, str]]]
 
 
+@ROUTES.add("GET", f"/admin/v2/{_ASSIGNMENT}/partitions", "cluster.get", query=Creation)
 async def _coordinators(_: Call) -> PartitionedTopic:
+    """Get the number of transaction coordinators."""
     return PartitionedTopic(partitions=PULSAR_COORDINATORS)
 
 
+@ROUTES.add(
+    "GET",
+    f"/lookup/v2/topic/{_ASSIGNMENT}-partition-{{coordinator}}",
+    "cluster.get",
+    query=LookupQuery,
+)
 async def _lookup(call: Call) -> Lookup:
+    """Look up a broker that takes the requests for a transaction coordinator."""
     return await lookup_result(call, await call.broker.transactions.pulsar_endpoint(call.principal))
 
 
+@ROUTES.add(
+    "GET", "/admin/v3/transactions/transactionMetadata/{coordinator}/{transaction}", "cluster.state"
+)
 async def _metadata(call: Call) -> TransactionMetadata:
+    """Get the state, topics and subscriptions of a transaction that has not ended."""
     handle = TransactionHandle(PULSAR_NAMESPACE, call.path["transaction"])
     try:
         found = await call.broker.transactions.describe(call.principal, handle)
@@ -63,33 +77,3 @@ async def _metadata(call: Call) -> TransactionMetadata:
         produced_partitions={one.topic: {} for one in found.uses if not one.subscription},
         acked_partitions=acknowledged,
     )
-
-
-ROUTES: Final = (
-    Route(
-        "GET",
-        f"/admin/v2/{_ASSIGNMENT}/partitions",
-        "cluster.get",
-        "Get the number of transaction coordinators",
-        _coordinators,
-        response=PartitionedTopic,
-        query=Creation,
-    ),
-    Route(
-        "GET",
-        f"/lookup/v2/topic/{_ASSIGNMENT}-partition-{{coordinator}}",
-        "cluster.get",
-        "Look up a broker that takes the requests for a transaction coordinator",
-        _lookup,
-        response=Lookup,
-        query=LookupQuery,
-    ),
-    Route(
-        "GET",
-        "/admin/v3/transactions/transactionMetadata/{coordinator}/{transaction}",
-        "cluster.state",
-        "Get the state, topics and subscriptions of a transaction that has not ended",
-        _metadata,
-        response=TransactionMetadata,
-    ),
-)

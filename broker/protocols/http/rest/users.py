@@ -8,8 +8,12 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from broker.protocols.http.rest.models import ListOf, Model
-from broker.protocols.http.rest.route import Call, Route
+from broker.protocols.http.rest.route import Call, RouteTable
 from tenants.users import user_info
+
+ROUTES: Final = RouteTable()
+SCOPES: Final = {"a tenant": "/admin/v2/tenants/{tenant}", "the cluster": "/admin/v2"}
+USER: Final = "{scope}/users/{user}"
 
 Secret = Annotated[str, Field(strict=True, exclude=True, repr=False)]
 """`exclude` keeps the value out of the audit log."""
@@ -70,126 +74,76 @@ def _user(call: Call) -> tuple[str, str]:
     return call.path.get("tenant", ""), call.path["user"]
 
 
+@ROUTES.add("GET", "{scope}/users", "users.list", scopes=SCOPES)
 async def _list(call: Call) -> list[str]:
+    """List the users of {scope}."""
     return await call.administration.users.list(call.path.get("tenant", ""))
 
 
+@ROUTES.add("GET", USER, "users.list", scopes=SCOPES)
 async def _get(call: Call) -> User:
+    """Get a user of {scope}."""
     return User(**asdict(user_info(await call.administration.users.get(*_user(call)))))
 
 
+@ROUTES.add("PUT", USER, "users.set", scopes=SCOPES, body=NewUser)
 async def _create(call: Call) -> None:
+    """Create a user of {scope}."""
     new = call.body
     await call.administration.users.create(
         *_user(call), new.password, new.groups, new.password_hash, overwrite=new.overwrite
     )
 
 
+@ROUTES.add("GET", f"{USER}/export", "users.export", scopes=SCOPES, is_audited=True)
 async def _export(call: Call) -> ExportedUser:
+    """Export a user of {scope}."""
     found = await call.administration.users.export(*_user(call))
     return ExportedUser(groups=[*found.groups], password_hash=found.password_hash)
 
 
+@ROUTES.add("DELETE", USER, "users.set", scopes=SCOPES)
 async def _delete(call: Call) -> None:
+    """Delete a user of {scope}."""
     await call.administration.users.delete(*_user(call))
 
 
+@ROUTES.add("PUT", f"{USER}/password", "users.set", scopes=SCOPES, body=NewPassword)
 async def _set_password(call: Call) -> None:
+    """Set the password of a user of {scope}."""
     await call.administration.users.set_password(
         *_user(call), call.body.password, keep_previous=call.body.keep_previous
     )
 
 
+@ROUTES.add("DELETE", f"{USER}/previousPassword", "users.set", scopes=SCOPES)
 async def _end_rotation(call: Call) -> None:
+    """End the password rotation of a user of {scope}."""
     await call.administration.users.end_rotation(*_user(call))
 
 
+@ROUTES.add("PUT", f"{USER}/groups", "users.set", scopes=SCOPES, body=ListOf[str])
 async def _set_groups(call: Call) -> None:
+    """Replace the groups of a user of {scope}."""
     await call.administration.users.set_groups(*_user(call), call.body)
 
 
+@ROUTES.add("POST", f"{USER}/accessKeys", "users.set", scopes=SCOPES, body=NewAccessKey)
 async def _create_access_key(call: Call) -> AccessKey:
+    """Create an access key for a user of {scope}."""
     made = await call.administration.users.create_access_key(
         *_user(call), call.body.access_key, call.body.secret_key
     )
     return AccessKey(**asdict(made))
 
 
+@ROUTES.add("DELETE", f"{USER}/accessKeys/{{accessKey}}", "users.set", scopes=SCOPES)
 async def _delete_access_key(call: Call) -> None:
+    """Delete an access key of a user of {scope}."""
     await call.administration.users.delete_access_key(*_user(call), call.path["accessKey"])
 
 
+@ROUTES.add("POST", "/admin/v2/accessKeys/reencrypt", "users.reencrypt")
 async def _reencrypt(call: Call) -> int:
+    """Encrypt all secret keys with the current key, and count those that changed."""
     return await call.administration.users.reencrypt_access_keys()
-
-
-def _routes(users: str, owner: str) -> tuple[Route, ...]:
-    user, whose = f"{users}/{{user}}", f"a user of {owner}"
-    return (
-        Route("GET", users, "users.list", f"List the users of {owner}", _list, response=list[str]),
-        Route("GET", user, "users.list", f"Get {whose}", _get, response=User),
-        Route("PUT", user, "users.set", f"Create {whose}", _create, body=NewUser),
-        Route("DELETE", user, "users.set", f"Delete {whose}", _delete),
-        Route(
-            "GET",
-            f"{user}/export",
-            "users.export",
-            f"Export {whose}",
-            _export,
-            response=ExportedUser,
-            is_audited=True,
-        ),
-        Route(
-            "PUT",
-            f"{user}/password",
-            "users.set",
-            f"Set the password of {whose}",
-            _set_password,
-            body=NewPassword,
-        ),
-        Route(
-            "DELETE",
-            f"{user}/previousPassword",
-            "users.set",
-            f"End the password rotation of {whose}",
-            _end_rotation,
-        ),
-        Route(
-            "PUT",
-            f"{user}/groups",
-            "users.set",
-            f"Replace the groups of {whose}",
-            _set_groups,
-            body=ListOf[str],
-        ),
-        Route(
-            "POST",
-            f"{user}/accessKeys",
-            "users.set",
-            f"Create an access key for {whose}",
-            _create_access_key,
-            body=NewAccessKey,
-            response=AccessKey,
-        ),
-        Route(
-            "DELETE",
-            f"{user}/accessKeys/{{accessKey}}",
-            "users.set",
-            f"Delete an access key of {whose}",
-            _delete_access_key,
-        ),
-    )
-
-
-ROUTES: Final = (
-    *_routes("/admin/v2/tenants/{tenant}/users", "a tenant"),
-    *_routes("/admin/v2/users", "the cluster"),
-    Route(
-        "POST",
-        "/admin/v2/accessKeys/reencrypt",
-        "users.reencrypt",
-        "Encrypt all secret keys with the current key, and count those that changed",
-        _reencrypt,
-        response=int,
-    ),
-)
