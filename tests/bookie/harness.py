@@ -15,6 +15,7 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 LEDGER = LedgerId(7)
 ONCE_IS_ENOUGH = -math.inf
@@ -116,8 +117,7 @@ class Harness:
 
     async def indexed(self) -> None:
         """Wait until the index has every durable entry."""
-        while self.storage.indexer.waiting_bytes:
-            await asyncio.sleep(0)
+        await eventually(lambda: not self.storage.indexer.waiting_bytes, pause_s=0)
 
 
 @asynccontextmanager

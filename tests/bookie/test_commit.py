@@ -26,6 +26,7 @@ from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.place import SETTINGS, Place
 from tests.bookie.test_server import BOOKIE, Client, connect
+from tests.support.waiting import eventually
 
 QUIET = replace(LIMITS, idle_mark_s=60, index_pause_s=10, space_check_interval_s=60)
 
@@ -144,9 +145,7 @@ async def test_the_idle_mark_follows_the_last_of_several_commits() -> None:
             await it.add(request(entry))
         committed = it.storage.log.durable
 
-        async with asyncio.timeout(30):
-            while it.storage.log.durable == committed:
-                await asyncio.sleep(0.001)
+        await eventually(lambda: it.storage.log.durable != committed)
 
         await it.crash()
         assert it.storage.outcome.carried == []

@@ -20,14 +20,14 @@ from magnetar.runtime.disk import OutOfResources
 from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=1500, cache_bytes=0)
 
 
 async def marked(it: Harness) -> None:
     """Until the log went idle and its last entries lie under a mark."""
-    while not it.storage.log._marked:
-        await asyncio.sleep(0.001)
+    await eventually(lambda: it.storage.log._marked)
     await asyncio.sleep(0)
     await it.indexed()
 
@@ -285,9 +285,7 @@ async def test_I25_a_full_disk_is_read_only_and_writable_again() -> None:
         assert (await it.read(entry)).status is Status.NO_ENTRY
         assert len(await it.bodies(0, 100)) == entry
         it.disk.capacity_bytes = 200_000
-        async with asyncio.timeout(5):
-            while it.storage.space.read_only:
-                await asyncio.sleep(0.001)
+        await eventually(lambda: not it.storage.space.read_only, timeout_s=5)
         assert await it.add(request(entry, bytes(500))) is Status.OK
         assert (it.read_only[0], it.read_only[-1]) == (True, False)
         await it.crash(kept_batches=0)

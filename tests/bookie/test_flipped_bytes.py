@@ -22,6 +22,7 @@ from metadata.restorations import Restorations
 from server.parts import Bookie, _running_bookie
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import request
+from tests.support.waiting import eventually
 
 ENTRIES = 20
 SETTINGS = {
@@ -30,12 +31,6 @@ SETTINGS = {
     "mark_interval_s": 0.01,
     "repair.close_timeout_s": 0.01,
 }
-
-
-async def until(holds):
-    async with asyncio.timeout(30):
-        while not holds():
-            await asyncio.sleep(0.01)
 
 
 async def add(node, entry):
@@ -67,7 +62,7 @@ class Victim:
         await self.stop()
         await self.start()
         await self._write(other, LedgerState.OPEN, -1)
-        await until((self.folder / "log/scrub.json").exists)
+        await eventually((self.folder / "log/scrub.json").exists)
 
     async def _write(self, other, state, last_entry):
         records, nodes = LedgerRepository(self.store), (self.node, other)
@@ -100,9 +95,9 @@ class Victim:
 
     async def scrubbed(self):
         node = self.node
-        await until(lambda: node.ready and not node.storage.states.node_state.in_limbo)
+        await eventually(lambda: node.ready and not node.storage.states.node_state.in_limbo)
         wanted = node.repair_status.scrubs + 2
-        await until(lambda: node.ready and node.repair_status.scrubs >= wanted)
+        await eventually(lambda: node.ready and node.repair_status.scrubs >= wanted)
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ from magnetar.runtime.disk import DiskFull
 from tests.bookie.collecting import Metadata, collector
 from tests.bookie.harness import LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk, MemoryFile
+from tests.support.waiting import eventually
 
 STATE = 9
 """A topic's state ledger."""
@@ -56,8 +57,7 @@ async def test_a_message_too_many_in_one_commit_takes_no_acknowledgement_with_it
         await it.fill(1)
         it.disk.gate.clear()
         first = it.add_nowait(request(1))
-        while not any(file.under_way for file in it.disk.files.values()):
-            await asyncio.sleep(0)
+        await eventually(lambda: any(file.under_way for file in it.disk.files.values()), pause_s=0)
         message, kept = it.add_nowait(request(2, bytes(50_000))), it.add_nowait(state(0))
         it.disk.ballast_bytes = it.disk.free_bytes() - 20_000
         it.disk.gate.set()

@@ -21,6 +21,7 @@ from tests.bookie.collecting import Metadata, collector
 from tests.bookie.harness import LIMITS, Harness, harness, request
 from tests.bookie.memory_disk import MemoryDisk
 from tests.seeds import seeds
+from tests.support.waiting import eventually
 
 SMALL_FILES = dataclasses.replace(LIMITS, file_bytes=2000, cache_bytes=0)
 
@@ -299,8 +300,7 @@ async def test_old_tombstones_are_pruned() -> None:
     gc = collector(it, Metadata())
     await gc.collect()
     await it.indexed()
-    while it.index.state(LedgerId(1)) is None:
-        await asyncio.sleep(0)
+    await eventually(lambda: it.index.state(LedgerId(1)) is not None, pause_s=0)
     assert isinstance(it.storage, BookieStorage)
     assert isinstance(it.disk, MemoryDisk)
     gc._clock = Later()
@@ -318,8 +318,7 @@ async def test_a_repaired_entry_wins_over_its_damaged_copy_in_a_run() -> None:
         it.disk.rot(run, it.disk.files[run].content.find(body))
         assert (await it.read(3, ledger=2)).status is Status.DAMAGED
         assert await it.add(request(3, ledger=2, recovery=True)) is Status.OK
-        while not it.storage.log._marked:
-            await asyncio.sleep(0)
+        await eventually(lambda: it.storage.log._marked, pause_s=0)
         await it.indexed()
         await it.crash(kept_batches=-1)
         assert len(await it.bodies(0, 100, ledger=2)) == 60

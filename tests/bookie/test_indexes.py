@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import os
 import random
@@ -25,8 +24,8 @@ from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import OutOfResources
 from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LIMITS, Harness, request
-from tests.ledger.cluster import until
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 Make = Callable[[], Index]
 
@@ -272,9 +271,9 @@ async def test_an_index_that_could_not_be_flushed_takes_writes_again(tmp_path: P
         it.index.flush()
     await it.add(request(50))
     await it.indexed()
-    async with asyncio.timeout(10):
-        while it.storage.indexer.failing or it.storage.space.read_only:
-            await asyncio.sleep(0.01)
+    await eventually(
+        lambda: not it.storage.indexer.failing and (not it.storage.space.read_only), timeout_s=10
+    )
     assert await it.bodies(0, 100) == [request(n).body for n in range(51)]
     assert (await it.read(51)).status is Status.NO_ENTRY
     await it.fill(1, first=51)
@@ -347,7 +346,7 @@ async def test_R16_a_reopened_index_gets_back_the_start_of_a_half_indexed_commit
 
     it.index.write = fail_next_time
     await it.fill(5)
-    await until(lambda: it.storage.indexer.failing)
+    await eventually(lambda: it.storage.indexer.failing)
     del it.index.write
     await it.storage.indexer.retry()
     await it.indexed()

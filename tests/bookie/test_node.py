@@ -25,6 +25,7 @@ from metadata.ledgers import LedgerRepository
 from tests.bookie.memory_disk import MemoryDisk
 from tests.bookie.place import BOOKIE, SETTINGS, Place, add, status_of
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -69,19 +70,19 @@ async def test_without_a_cluster_it_says_what_to_do() -> None:
 async def test_read_only_is_announced(place: Place) -> None:
     node = await place.node()
     node.storage.space.force(True)
-    async with asyncio.timeout(30):
-        while not (await place.bookies.list())[0].read_only:
-            await asyncio.sleep(0)
+
+    async def is_read_only() -> bool:
+        return (await place.bookies.list())[0].read_only
+
+    await eventually(is_read_only, pause_s=0)
 
 
 async def test_after_a_lost_session_it_announces_itself_again(place: Place) -> None:
     node = await place.node()
     place.session.expire()
     async with asyncio.timeout(30):
-        while node.registered:
-            await asyncio.sleep(0)
-        while not node.registered:
-            await asyncio.sleep(0)
+        await eventually(lambda: not node.registered, pause_s=0)
+        await eventually(lambda: node.registered, pause_s=0)
     assert [b.bookie_id for b in await place.bookies.list()] == [BOOKIE]
     assert await add(node, 1) is Status.OK
 
@@ -132,8 +133,7 @@ async def test_health_is_reported_while_the_log_is_read(place: Place) -> None:
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(BookieHttp, "start", start)
         async with asyncio.timeout(10), aiohttp.ClientSession() as http:
-            while not opened or opened[0].admin_address is None:
-                await asyncio.sleep(0.001)
+            await eventually(lambda: opened and opened[0].admin_address is not None)
             base = f"http://{opened[0].admin_address}"
             statuses = {
                 path: (await http.get(base + path)).status
@@ -143,8 +143,11 @@ async def test_health_is_reported_while_the_log_is_read(place: Place) -> None:
             assert not starting.done()
             place.disk.gate.set()
             await starting
-            while (await http.get(base + "/readyz")).status != 200:
-                await asyncio.sleep(0.001)
+
+            async def is_ready() -> bool:
+                return (await http.get(base + "/readyz")).status == 200
+
+            await eventually(is_ready)
 
 
 async def test_http(place: Place) -> None:
@@ -197,6 +200,7 @@ async def test_free_space_is_announced_when_it_has_changed_much(place: Place) ->
     place.disk.free_bytes = lambda: half
     node.storage.space.check()
 
-    async with asyncio.timeout(30):
-        while (await place.bookies.list())[0].free_bytes != half:
-            await asyncio.sleep(0)
+    async def reports_free_bytes() -> bool:
+        return (await place.bookies.list())[0].free_bytes == half
+
+    await eventually(reports_free_bytes, pause_s=0)

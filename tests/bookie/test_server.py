@@ -37,6 +37,7 @@ from magnetar.runtime.network import Address, FrameLink
 from metadata.cluster import ClusterKeys
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LEDGER, Harness, harness, request
+from tests.support.waiting import eventually
 
 KEY = b"k" * 32
 KEYS = ClusterKeys(KEY)
@@ -268,9 +269,7 @@ async def test_a_link_that_goes_away_leaves_its_adds_stored() -> None:
         it.disk.gate.clear()
         client = await connect(server)
         client.sender.send(*encode_add(1, request(0)))
-        async with asyncio.timeout(5):
-            while it.storage.pending_bytes == 0:
-                await asyncio.sleep(0)
+        await eventually(lambda: it.storage.pending_bytes != 0, timeout_s=5, pause_s=0)
         client.sender.close()
         await client.until("closed")
         it.disk.gate.set()

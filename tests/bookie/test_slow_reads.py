@@ -15,7 +15,7 @@ from bookie.pace import ENTRIES_PER_TURN, ReadTurns
 from ledger.wire import ReadLacRequest, ReadRequest, Status, encode_read, encode_read_lac
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.test_server import connect, serving
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -42,13 +42,13 @@ async def hold_reads_of_a_large_entry(bookie):
 async def test_R16_compaction_deletes_a_file_only_after_its_reads(bookie):
     held = bookie.disk.held_reads = []
     reading = asyncio.create_task(bookie.bodies(0, 5))
-    await until(lambda: held)
+    await eventually(lambda: held)
     bookie.disk.held_reads = None
     compactor = Compactor(bookie.storage, random.Random(1))
     file_id = bookie.storage.log.active_file_id
 
     rewriting = asyncio.create_task(compactor.rewrite(file_id))
-    await until(lambda: file_id not in bookie.storage.files.listed)
+    await eventually(lambda: file_id not in bookie.storage.files.listed)
     await turns()
     held[0].set()
 
@@ -120,13 +120,13 @@ async def test_a_closed_connection_is_freed_without_the_collector_of_cycles():
         client = await connect(server)
         for number in range(3):
             client.sender.send(encode_read(number, ReadRequest(LEDGER, 0, 1, 1)))
-        await until(lambda: held)
+        await eventually(lambda: held)
         parts = [weakref.ref(part) for link in server._links for part in (link, link._link)]
 
         gc.disable()
         try:
             client.sender.close()
-            await until(lambda: not server.link_count)
+            await eventually(lambda: not server.link_count)
             await turns()
             assert [part() for part in parts] == [None, None]
         finally:

@@ -20,9 +20,10 @@ from metadata.bookies import BookieDirectory, BookieRepository
 from metadata.ledgers import LedgerRepository
 from tenants.policies import TopicPolicies
 from tests.broker.offloading import OFFLOAD_LIMITS
-from tests.broker.world import NO_POLICIES, Node, World, until
+from tests.broker.world import NO_POLICIES, Node, World
 from tests.ledger.cluster import LIMITS
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 BACKUP_LIMITS = BackupLimits(retry_delay_s=0.001, max_pause_s=30)
 
@@ -37,7 +38,7 @@ async def broker(
 
 async def ended(node: Node) -> BackupProgress:
     runner = node.broker.parts.backups
-    await until(lambda: not runner.tasks)
+    await eventually(lambda: not runner.tasks)
     return (await runner.records.read()).latest
 
 

@@ -9,7 +9,8 @@ from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import MagnetarError
-from tests.broker.world import TOPIC, Node, Subscriber, until
+from tests.broker.world import TOPIC, Node, Subscriber
+from tests.support.waiting import eventually
 
 DEAD = f"{TOPIC}-s-dead"
 EARLIEST = InitialPosition.EARLIEST
@@ -54,7 +55,7 @@ class DeadLetterSource:
         self.letters.forward("s", entry, mask, attempts, reason, self.done.append)
 
     async def wait_done(self, times: int = 1) -> None:
-        await until(lambda: len(self.done) >= times)
+        await eventually(lambda: len(self.done) >= times)
         assert self.done == [None] * times
 
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tests.broker.world import Publisher, until
+from tests.broker.world import Publisher
+from tests.support.waiting import eventually
 
 
 async def publish(publisher: Publisher, keys: list[str | None], **columns: object) -> None:
@@ -10,5 +11,5 @@ async def publish(publisher: Publisher, keys: list[str | None], **columns: objec
     payloads = [f"{key}/{publisher.next_sequence_id + n}".encode() for n, key in enumerate(keys)]
     expected = len(publisher.receipts) + 1
     publisher.session.publish(publisher.batch(*payloads, partition_keys=keys, **columns))
-    await until(lambda: len(publisher.receipts) >= expected)
+    await eventually(lambda: len(publisher.receipts) >= expected)
     assert publisher.receipts[-1].error is None

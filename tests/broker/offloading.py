@@ -7,8 +7,9 @@ from dataclasses import replace
 from broker.topic.topic import Topic
 from ledger.offload.limits import OffloadLimits
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, World, until
+from tests.broker.world import Node, Publisher, World
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 OFFLOAD_LIMITS = OffloadLimits(block_bytes=300, retry_max_s=0.002, missing_object_s=0)
 AT_ONCE = TopicPolicies(offload_threshold_bytes=0, offload_deletion_lag_ms=0)
@@ -39,7 +40,7 @@ async def filled(node: Node) -> Topic:
 async def offloaded(topic: Topic) -> Topic:
     """Do the offloading that is due, and empty the tail cache."""
     await topic.maintain()
-    await until(lambda: not topic.offloader.is_running)
+    await eventually(lambda: not topic.offloader.is_running)
     topic.log.evict_from_cache()
     return topic
 
@@ -55,7 +56,7 @@ def tiers(topic: Topic) -> list[str]:
 async def moved_to_store(topic: Topic) -> None:
     """Offload all messages, whatever the policies are, and leave none in a cache."""
     await topic.offloader.request()
-    await until(lambda: not topic.offloader.is_running)
+    await eventually(lambda: not topic.offloader.is_running)
     log = topic.log.managed
     for info in log.record.ledgers:
         if info.on_bookies:

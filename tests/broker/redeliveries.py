@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from broker.api.requests import SubscriptionKind
 from broker.topic.subscriptions.subscription import Subscription
-from tests.broker.world import Node, Publisher, World, settle, until
+from tests.broker.world import Node, Publisher, World, settle
+from tests.support.waiting import eventually
 
 HOUR_MS = 3_600_000
 KINDS = [
@@ -34,7 +35,7 @@ async def publish(publisher: Publisher, **keys: str) -> None:
     publisher.session.publish(
         publisher.batch(*(name.encode() for name in keys), partition_keys=list(keys.values()))
     )
-    await until(lambda: len(publisher.receipts) >= expected)
+    await eventually(lambda: len(publisher.receipts) >= expected)
 
 
 async def later(node: Node, seconds: float) -> None:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from broker.topic.forwarding.redrive import RedriveRequest
 from magnetar.entry import EntryView, parse_prefix
 from tests.broker.dead_lettering import DEAD, DeadLetterSource
-from tests.broker.world import TOPIC, Node, Publisher, until
+from tests.broker.world import TOPIC, Node, Publisher
+from tests.support.waiting import eventually
 
 REQUEST = RedriveRequest(DEAD, "redrive")
 
@@ -14,7 +15,7 @@ async def given_up(node: Node, *payloads: bytes, **columns: object) -> DeadLette
     """Publish the messages, and turn them into dead letters of the subscription `s`."""
     publisher = await Publisher.open(node, "p")
     publisher.session.publish(publisher.batch(*payloads, **columns))
-    await until(lambda: bool(publisher.receipts))
+    await eventually(lambda: bool(publisher.receipts))
     stored = publisher.receipts[0]
     publisher.session.close()
     source = await DeadLetterSource.open(node)

@@ -20,8 +20,9 @@ from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
 from tests.broker.test_backups import backlog, made, segments, target
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.waiting import eventually
 
 __all__ = ["made", "target"]
 
@@ -109,9 +110,11 @@ async def test_a_backup_stays_complete_if_its_broker_dies_while_it_deletes(made,
     made.object_store.delete = lambda key: asyncio.Event().wait()
     begun = await node.broker.parts.backups.start(keep=1)
     records = other.broker.parts.backups.records
-    async with asyncio.timeout(30):
-        while (await records.read()).latest.state is not BackupState.DELETING_OLD:
-            await asyncio.sleep(0.001)
+
+    async def has_reached_the_state() -> bool:
+        return (await records.read()).latest.state is BackupState.DELETING_OLD
+
+    await eventually(has_reached_the_state)
     await made.kill(node)
 
     result = await ended(other)
@@ -180,7 +183,7 @@ async def test_a_large_deletion_reads_the_lock_concurrently(made, monkeypatch):
 
     monkeypatch.setattr(EmbeddedSession, "get", slow)
     await topic.truncate()
-    await until(lambda: len(rounds) >= 19)
+    await eventually(lambda: len(rounds) >= 19)
     assert sum(rounds) <= 2
 
 

@@ -15,8 +15,9 @@ from metadata.backups import BackupState, unfinished_restore
 from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers
-from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, world
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -42,7 +43,7 @@ async def backlog(node, name="s", topic=TOPIC):
     await node.topic(topic)
     subscriber = await Subscriber.open(node, name, topic=topic, initial_position=EARLIEST)
     await (await Publisher.open(node, topic=topic)).publish(b"end")
-    await until(lambda: b"end" in subscriber.payloads)
+    await eventually(lambda: b"end" in subscriber.payloads)
     return subscriber.payloads[:-1]
 
 
@@ -138,7 +139,7 @@ async def test_deletions_wait_for_the_end_of_a_backup(made, target):
     store = made.object_store
     store.on_put = lambda key, data: store.responding.clear() or data
     await node.broker.parts.backups.start()
-    await until(lambda: not store.responding.is_set())
+    await eventually(lambda: not store.responding.is_set())
     with pytest.raises(ResourceInUse, match="another backup"):
         await node.broker.parts.backups.start()
     await topic.truncate()
@@ -159,11 +160,11 @@ async def test_a_backup_that_loses_its_lock_or_its_broker_fails(made):
     for stop in (lambda: node.session.delete(paths.RUNNING_BACKUP), lambda: made.kill(node)):
         store.on_put = lambda key, data: store.responding.clear() or data
         await node.broker.parts.backups.start(full=True)
-        await until(lambda: not store.responding.is_set())
+        await eventually(lambda: not store.responding.is_set())
         await stop()
         store.on_put = lambda key, data: data
         store.responding.set()
-        await until(lambda: not node.broker.parts.backups.tasks)
+        await eventually(lambda: not node.broker.parts.backups.tasks)
 
         result = await ended(other)
         assert result.state is BackupState.FAILED and "start the backup again" in result.error
@@ -181,7 +182,7 @@ async def test_a_pause_ends_by_itself_and_is_then_not_confirmed(made):
     await settle()
     assert len(publisher.receipts) == 1
     await participant.handle(CutRequest("c", CutStep.RESUME, 1))
-    await until(lambda: len(publisher.receipts) == 2)
+    await eventually(lambda: len(publisher.receipts) == 2)
 
     await participant.handle(CutRequest("c", CutStep.PAUSE, 2, 1))
     await publisher.publish(b"after")

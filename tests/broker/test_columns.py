@@ -35,7 +35,8 @@ from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_letters
 from tests.broker.redriving import REQUEST, messages
 from tests.broker.topic.replication.clusters import clusters
 from tests.broker.topic.schedule.scheduled import HOUR_MS, pass_time, place_of, until_stored
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, world
+from tests.support.waiting import eventually
 
 Message = tuple[EntryView, int]
 
@@ -76,7 +77,7 @@ def batch(*, delayed: bool = False) -> bytes:
 async def publish(node: Node, *, delayed: bool = False) -> Publisher:
     publisher = await Publisher.open(node, "p")
     publisher.session.publish(batch(delayed=delayed))
-    await until(lambda: bool(publisher.receipts))
+    await eventually(lambda: bool(publisher.receipts))
     assert publisher.receipts[0].error is None
     return publisher
 
@@ -117,7 +118,7 @@ async def delayed_in_a_run() -> Message:
         await publish(node, delayed=True)
         schedule = (await node.topic()).schedule
         schedule.reduce()
-        await until(lambda: bool(schedule.core.runs))
+        await eventually(lambda: bool(schedule.core.runs))
         return await fire(node)
 
 

@@ -13,8 +13,9 @@ from tests.broker.dead_lettering import DeadLetterSource, dead_letters
 from tests.broker.redriving import messages
 from tests.broker.topic.replication.clusters import clusters
 from tests.broker.topic.schedule.scheduled import HOUR_MS, pass_time, until_stored
-from tests.broker.world import TOPIC, Publisher, Subscriber, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, world
 from tests.client.entry.pulsar_batches import batch, foreign
+from tests.support.waiting import eventually
 
 SENT = batch(
     [
@@ -28,7 +29,7 @@ SENT = batch(
 async def published(publisher: Publisher, encoded: bytes):
     expected = len(publisher.receipts) + 1
     publisher.session.publish(encoded)
-    await until(lambda: len(publisher.receipts) == expected)
+    await eventually(lambda: len(publisher.receipts) == expected)
     return publisher.receipts[-1]
 
 

@@ -5,7 +5,6 @@ If one stays, something still refers to it, or a new cycle needs a call of `free
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import logging
 import weakref
@@ -41,6 +40,7 @@ from tests.broker.topic.replication import clusters as replicated
 from tests.broker.world import TOPIC, Publisher, Subscriber, positions_of, world
 from tests.ports.case import BOTH, Case, denied
 from tests.ports.drivers import DRIVERS, WAIT_S
+from tests.support.waiting import WaitTimeout, eventually
 
 SESSIONS = ProducerSession, ConsumerSession, Subscription
 TOPICS = Topic, TopicLog, ManagedLog, *SESSIONS
@@ -54,10 +54,8 @@ def watch(*kinds: type) -> list[weakref.ref]:
 
 
 async def assert_freed(watched: list[weakref.ref]) -> None:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(WAIT_S):
-            while any(reference() is not None for reference in watched):
-                await asyncio.sleep(0.01)
+    with suppress(WaitTimeout):
+        await eventually(lambda: all(reference() is None for reference in watched))
     assert not Counter(type(kept()).__name__ for kept in watched if kept() is not None)
 
 

@@ -9,8 +9,8 @@ from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.levels import GONE_S, LEVEL, REPLICATION
-from tests.broker.peers.sites import eventually
 from tests.broker.world import world
+from tests.support.waiting import eventually
 
 GOLDEN = Path(__file__).parent.parent / "metadata/golden/held_level.v1.json"
 OLD = BrokerRegistration(BrokerId("old"), "life", Address("127.0.0.1", 1), level=REPLICATION)

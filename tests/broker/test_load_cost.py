@@ -21,7 +21,8 @@ from metadata.levels import LEVEL
 from tests.broker.machine import machine
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
-from tests.broker.world import Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 HISTORY = 20
 LIMITS = BrokerLimits(state_snapshot_records=8, remembered_batches=2, checkpoint_entries=10)
@@ -165,7 +166,7 @@ async def test_ten_times_the_cancelled_delayed_messages_are_not_more_to_replay(e
                     await producer.cancel(await producer.send(b"m", deliver_after=3_600))
             topic = await node.broker.parts.locator.open_named(name)
             await topic.maintain()
-            await until(lambda: not topic.schedule.is_reducing)
+            await eventually(lambda: not topic.schedule.is_reducing)
             topic.abandon()
             entries_read.clear()
             assert (await node.broker.registry.obtain(topic.name)).schedule.count == 1

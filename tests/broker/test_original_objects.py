@@ -22,8 +22,9 @@ from tests.broker.backing_up import backed_up, broker, restore
 from tests.broker.offloading import PAYLOADS, filled, moved_to_store
 from tests.broker.restoring import administration
 from tests.broker.test_backups import backlog, made, target
-from tests.broker.world import TOPIC, Publisher, until
+from tests.broker.world import TOPIC, Publisher
 from tests.memory_objects import flipped
+from tests.support.waiting import eventually
 
 __all__ = ["made", "target"]
 
@@ -118,7 +119,7 @@ async def test_an_adoption_continues_after_its_call_has_timed_out(made, copy):
     ledger_ids = await unclaimed(copy)
     store.on_put = lambda key, data: store.responding.clear() or data
     call = asyncio.create_task(admin.adopt(FOUND, ledger_ids))
-    await until(lambda: not store.responding.is_set())
+    await eventually(lambda: not store.responding.is_set())
     call.cancel()
     store.on_put = lambda key, data: data
     store.responding.set()

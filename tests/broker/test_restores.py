@@ -20,8 +20,9 @@ from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, restore
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
 from tests.broker.test_backups import backlog, made, segments, target
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.waiting import eventually
 
 __all__ = ["made", "target"]
 
@@ -142,7 +143,7 @@ async def test_a_stalled_restore_does_not_overwrite_what_a_later_one_has_finishe
 
     store.get = stalled
     first = asyncio.create_task(restore(target, store))
-    await until(lambda: store.get is get)
+    await eventually(lambda: store.get is get)
     await restore(target, store)
     copy = await target.broker()
     await (await Publisher.open(copy)).publish(b"new")
@@ -178,7 +179,7 @@ async def test_a_second_restore_repeats_no_id_and_no_offset(store, target):
 
     first = await next_message(target)
     clock = target.nodes[0].clock
-    await until(lambda: clock.wall_ms() * 1_000 > first[0] + (1 << 16))
+    await eventually(lambda: clock.wall_ms() * 1_000 > first[0] + (1 << 16))
     async with world() as again:
         second = await next_message(again)
     assert first[0] < second[0] and first[1] < second[1]

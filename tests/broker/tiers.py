@@ -15,9 +15,9 @@ from magnetar.admin.topic_values import OffloadStats
 from magnetar.message_id import MessageId
 from tests.broker.machine import Machine, machine
 from tests.broker.offloading import OFFLOAD_LIMITS, offloaded
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.rest.world import Rest, enforced, token_of
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 ORDERS = "persistent://shop/sales/orders"
 PAYLOAD = bytes(range(200))

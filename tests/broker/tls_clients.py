@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 from typing import Any
 
@@ -13,6 +12,7 @@ from broker.node import BrokerNode
 from magnetar import Client
 from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import client_arguments
+from tests.support.waiting import eventually
 
 
 def client(node: BrokerNode, tls: TlsSettings, **more: Any) -> Client:
@@ -33,8 +33,7 @@ async def get(node: BrokerNode, path: str, tls: TlsSettings | None) -> tuple[int
 async def topic_of(owner: BrokerNode, name: str, entry: BrokerNode) -> str:
     """Return a topic that `owner` serves, after waiting until `entry` knows that broker."""
     assert owner.broker is not None and entry.broker is not None
-    while entry.broker.directory.get(owner.settings.broker_id) is None:
-        await asyncio.sleep(0.01)
+    await eventually(lambda: entry.broker.directory.get(owner.settings.broker_id) is not None)
     for number in itertools.count():
         topic = f"persistent://public/default/{name}-{number}"
         if (await owner.broker.lookup(SYSTEM, topic)).here:

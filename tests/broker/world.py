@@ -47,7 +47,8 @@ from serverlib.runtime.object_store import ObjectStore
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
 from tests.broker.memory_forwarder import MemoryForwarder
-from tests.ledger.cluster import LIMITS, Cluster, cluster, until
+from tests.ledger.cluster import LIMITS, Cluster, cluster
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 NO_POLICIES = TopicPolicies()
@@ -178,7 +179,7 @@ class World:
         self.nodes.append(node)
         for other in self.nodes:
             if other.broker.serving:
-                await until(
+                await eventually(
                     lambda other=other: any(  # type: ignore[misc]
                         one.broker_id == name and one.incarnation == broker.incarnation
                         for one in other.broker.directory.all()
@@ -276,7 +277,7 @@ class Publisher:
         """Publish one batch, and assert that it is stored."""
         expected = len(self.receipts) + self.session.outstanding + 1
         self.session.publish(self.batch(*payloads, first=first))
-        await until(lambda: len(self.receipts) >= expected)
+        await eventually(lambda: len(self.receipts) >= expected)
         receipt = self.receipts[-1]
         assert receipt.error is None, receipt.error
         return receipt
@@ -318,7 +319,7 @@ class Subscriber:
         return [payload for one in self.deliveries for payload in payloads_of(one)]
 
     async def receive(self, count: int) -> list[bytes]:
-        await until(lambda: len(self.payloads) >= count)
+        await eventually(lambda: len(self.payloads) >= count)
         return self.payloads
 
     async def acknowledge(
@@ -326,7 +327,7 @@ class Subscriber:
     ) -> MagnetarError | None:
         results: list[MagnetarError | None] = []
         self.session.acknowledge(positions, cumulative, results.append)
-        await until(lambda: bool(results))
+        await eventually(lambda: bool(results))
         return results[0]
 
 
@@ -372,6 +373,5 @@ __all__ = [
     "position_of",
     "positions_of",
     "settle",
-    "until",
     "world",
 ]

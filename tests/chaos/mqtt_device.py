@@ -10,6 +10,7 @@ from itertools import cycle
 from paho.mqtt import client as paho
 
 from demo.ports import LOOPBACK
+from tests.support.waiting import eventually_blocking
 
 POLL_S = 0.05
 
@@ -53,10 +54,7 @@ class Device:
                 message.state = paho.mqtt_ms_wait_for_pubcomp
 
     def until(self, condition, limit_s: float = 180) -> None:
-        deadline_s = time.monotonic() + limit_s
-        while not condition():
-            assert time.monotonic() < deadline_s, "the MQTT client is stuck"
-            self.poll()
+        eventually_blocking(condition, timeout_s=limit_s, pause_s=0, between=self.poll)
 
     def subscribe(self, topic_filter: str, qos: int) -> None:
         self.until(lambda: self.sessions)

@@ -9,7 +9,7 @@ from contextlib import closing
 from typing import Final
 
 from tests.chaos.cluster import Node, Role
-from tests.chaos.waiting import Failure, until
+from tests.chaos.waiting import Failure, require_eventually
 
 TIMEOUT_S: Final = 2.0
 _NO_METADATA: Final = re.compile("magnetar: (ConnectionFailed|ConnectionLoss|SessionExpired)")
@@ -66,4 +66,4 @@ async def until_ready(*nodes: Node, options: Sequence[str] = ()) -> None:
                 await require_running(node)
             return await is_ready(node)
 
-        await until(f"{node.name} is ready", ready, 0.1)
+        await require_eventually(f"{node.name} is ready", ready, 0.1)

@@ -18,7 +18,7 @@ from magnetar.admin.admin import Admin
 from magnetar.errors import MagnetarError
 from tests.chaos import probes
 from tests.chaos.cluster import Cluster, Node, Role
-from tests.chaos.waiting import LIMIT_S, Failure, until
+from tests.chaos.waiting import LIMIT_S, Failure, require_eventually
 from tests.chaos.workload.clients import Workload
 from tests.chaos.workload.transfers import Transfers
 
@@ -106,7 +106,7 @@ class Site:
                 with suppress(MagnetarError):
                     return await query(client.admin)
 
-            return await until(what, result)
+            return await require_eventually(what, result)
 
     async def owner(self, topic: str = "ordered", other_than: Node | None = None) -> Node:
         async def find(admin: Admin) -> Node | None:
@@ -135,13 +135,13 @@ class Site:
             text = await probes.page(node, "/metrics", self.cluster.token)
             return re.search(rf"^magnetar_{node.role}_{name}(?:{{.*}})? (\S+)$", text, re.M)
 
-        return float((await until(f"{node.name} reports {name}", find))[1])
+        return float((await require_eventually(f"{node.name} reports {name}", find))[1])
 
     async def until_metric(self, node: Node, name: str, holds: Callable[[float], bool]) -> None:
         async def reached() -> bool:
             return holds(await self.metric(node, name))
 
-        await until(f"{name} of {node.name} changes", reached)
+        await require_eventually(f"{name} of {node.name} changes", reached)
 
     async def busy_bookie(self) -> Node:
         """Return an unharmed bookie that is being written to."""
@@ -157,7 +157,7 @@ class Site:
                     return node
             return None
 
-        return await until("a bookie is written to", find)
+        return await require_eventually("a bookie is written to", find)
 
     async def zookeeper_leader(self) -> Node:
         async def find() -> Node | None:
@@ -166,7 +166,7 @@ class Site:
                     return node
             return None
 
-        return await until("ZooKeeper has a leader", find)
+        return await require_eventually("ZooKeeper has a leader", find)
 
     async def until_clean(self, *command: str) -> str:
         """Repeat a checking command until it succeeds, and return its output."""
@@ -178,7 +178,7 @@ class Site:
             return status == 0
 
         try:
-            await until(f"`magnetar {' '.join(command)}` finds nothing", succeeds, 2.0)
+            await require_eventually(f"`magnetar {' '.join(command)}` finds nothing", succeeds, 2.0)
         except Failure as failure:
             raise Failure(f"{failure}:\n{output[-2_000:]}") from None
         return output

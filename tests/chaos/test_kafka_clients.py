@@ -15,7 +15,9 @@ from broker.features.groups.coordinator import topic_of
 from demo.cluster import ProcessCluster
 from demo.processes import stop
 from magnetar import sync
-from tests.chaos.test_pulsar_clients import until
+from magnetar.errors import MagnetarError
+from tests.chaos.test_pulsar_clients import PATIENCE_S
+from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -67,7 +69,12 @@ class Traffic:
 
     def wait_for_progress(self) -> None:
         wanted = self.sent // PARTITIONS + 100
-        until(lambda: all(len(self.received[one]) > wanted for one in range(PARTITIONS)))
+        eventually_blocking(
+            lambda: all(len(self.received[one]) > wanted for one in range(PARTITIONS)),
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
 
 
 def test_brokers_leave_return_and_are_killed(tmp_path):
@@ -82,7 +89,12 @@ def test_brokers_leave_return_and_are_killed(tmp_path):
         kafka_admin = AdminClient(traffic.settings)
         kafka_admin.create_topics([NewTopic(TOPIC, PARTITIONS)])[TOPIC].result(60)
         traffic.start(stack)
-        until(lambda: traffic.assignments[-2:] == [3, 3])
+        eventually_blocking(
+            lambda: traffic.assignments[-2:] == [3, 3],
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
         traffic.wait_for_progress()
         rebalances = len(traffic.assignments)
         ledgers = {one.ledger_id for one in admin.topics.stats(TOPIC).ledgers}
@@ -98,8 +110,18 @@ def test_brokers_leave_return_and_are_killed(tmp_path):
         cluster.kill("bookie-1")
         traffic.wait_for_progress()
         traffic.sending.clear()
-        until(lambda: traffic.count >= len(traffic.results) == traffic.sent)
-        until(lambda: [one.backlog_messages for one in admin.topics.stats(TOPIC).groups] == [0])
+        eventually_blocking(
+            lambda: traffic.count >= len(traffic.results) == traffic.sent,
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
+        eventually_blocking(
+            lambda: [one.backlog_messages for one in admin.topics.stats(TOPIC).groups] == [0],
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
 
         stats = admin.topics.stats(TOPIC)
         print(f"{traffic.sent} sent, {stats.messages} stored")

@@ -21,7 +21,7 @@ from magnetar import AuthenticationToken, sync
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run.faults import SPARED, Faults
 from tests.chaos.long_run.tellers import Tellers
-from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until
+from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until_no_problem
 from tests.chaos.long_run.usage import Usage, descriptors, size_mb
 from tests.chaos.long_run.values import Values
 from tests.chaos.protocol_clients import ACCESS, ALL_PORTS, FAMILIES, TOPIC, Archive
@@ -105,7 +105,7 @@ class Run:
             one.wait_for_progress()
 
     def wait_for_backup(self) -> None:
-        until(lambda: (run := self.admin.backups.status().latest) and not run.has_ended)
+        until_no_problem(lambda: (run := self.admin.backups.status().latest) and not run.has_ended)
 
     def back_up(self) -> None:
         self.wait_for_backup()

@@ -13,7 +13,8 @@ import pytest
 from demo.cluster import ProcessCluster, magnetar
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import MagnetarError
-from tests.broker.peers.sites import eventually, stored
+from tests.broker.peers.sites import stored
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 CONSUMED = 1_000
@@ -86,9 +87,9 @@ async def lose_and_return(
         every_other = [await consumer.receive(30_000) for _ in range(2 * CONSUMED)][1::2]
         await consumer.acknowledge_many(every_other)
     consumed, consumed_ms = {one.data for one in every_other}, time.time() * 1000
-    await eventually(acknowledgements_crossed)
+    await eventually(acknowledgements_crossed, timeout_s=90)
     await east.admin.policies.set({"replication_rate_messages": 100})
-    await eventually(west_is_behind)
+    await eventually(west_is_behind, timeout_s=90)
     acknowledged_then, lag = len(acknowledged_ms), (await link()).backlog_messages
     for child in lost.children.values():
         child.signal(signal.SIGKILL)
@@ -105,14 +106,14 @@ async def lose_and_return(
     async with await west.subscribe("t", "s", **SHARED) as consumer:
         assert sorted([(await consumer.receive(30_000)).data for _ in owed]) == sorted(owed)
 
-    await eventually(lambda: "east lags by 100 messages" in health(other))
+    await eventually(lambda: "east lags by 100 messages" in health(other), timeout_s=90)
     assert "replication to east waits: persistent://public/default/t: " in health(other)
 
     for name in lost.children:
         lost.restart(name)
     await east.admin.policies.set({"replication_rate_messages": None})
-    await eventually(failing_back, "")
-    await eventually(west_has_all)
+    await eventually(failing_back, "", timeout_s=90)
+    await eventually(west_has_all, timeout_s=90)
     in_east = await stored(east, "t")
     of_east = [b"east %d" % number for number in range(len(in_east) - len(of_west))]
     assert in_east == of_east + of_west and len(of_east) >= len(acknowledged_ms)

@@ -9,8 +9,8 @@ import pytest
 
 from demo.cluster import ProcessCluster
 from magnetar import sync
-from tests.broker.protocols.pulsar.cluster import until
 from tests.chaos.mqtt_device import Device
+from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -56,16 +56,16 @@ def test_nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published(tmp_path,
             thread.start()
             stack.callback(thread.join, 10)
         stack.callback(lambda: (written.set(), read.set()))
-        until(lambda: min(sent.values()) > 300)
+        eventually_blocking(lambda: min(sent.values()) > 300)
 
         cluster.kill(victim)
 
         wanted = max(sent.values()) + 300
-        until(lambda: min(sent.values()) > wanted)
+        eventually_blocking(lambda: min(sent.values()) > wanted)
         written.set()
-        until(lambda: not any(one.is_alive() for one in threads[:2]))
-        until(lambda: all(sent[qos] - 1 in received(f"qos{qos}") for qos in sent))
-        until(lambda: received("will"))  # after mqtt.reconnect_timeout_s
+        eventually_blocking(lambda: not any(one.is_alive() for one in threads[:2]))
+        eventually_blocking(lambda: all(sent[qos] - 1 in received(f"qos{qos}") for qos in sent))
+        eventually_blocking(lambda: received("will"))  # after mqtt.reconnect_timeout_s
 
         print(f"sent {sent}; QoS 1 repeated {len(received('qos1')) - sent[1]}")
         assert [*dict.fromkeys(received("qos1"))] == [*range(sent[1])]

@@ -16,6 +16,7 @@ from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected
+from tests.support.waiting import eventually
 from tests.zookeeper_server import ZooKeeperServer
 
 # All devices share this process. If it pauses while some reconnect, their wills become due.
@@ -141,12 +142,13 @@ class Collector(Device):
     filters = ("readings/#", "wills/#")
 
 
-async def until(condition, tasks: list[asyncio.Task]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():
-            for task in tasks:
-                task.done() and task.result()
-            await asyncio.sleep(0.2)
+async def run_until(condition, tasks: list[asyncio.Task]) -> None:
+    def raise_failures() -> None:
+        for task in tasks:
+            if task.done():
+                task.result()
+
+    await eventually(condition, timeout_s=WAIT_S, pause_s=0.2, between=raise_failures)
 
 
 @pytest.fixture
@@ -173,10 +175,12 @@ async def test_no_message_is_lost_and_only_lost_devices_have_their_wills_publish
 
     async def all_have_published() -> None:
         before = {one: one.acknowledged for one in devices if one.returns}
-        await until(lambda: all(x.broker and x.acknowledged > n for x, n in before.items()), tasks)
+        await run_until(
+            lambda: all(x.broker and x.acknowledged > n for x, n in before.items()), tasks
+        )
 
     try:
-        await until(lambda: collector.is_subscribed, tasks)
+        await run_until(lambda: collector.is_subscribed, tasks)
         tasks += [asyncio.create_task(one.run()) for one in devices]
         await all_have_published()
         for name in cluster.broker_names:
@@ -197,15 +201,17 @@ async def test_no_message_is_lost_and_only_lost_devices_have_their_wills_publish
             return {x: got for x, got in collector.received.items() if x.startswith("wills/")}
 
         await asyncio.sleep(RECONNECT_TIMEOUT_S)  # any other will would be due too
-        await until(lambda: len(wills()) >= len(lost), tasks)
+        await run_until(lambda: len(wills()) >= len(lost), tasks)
         await all_have_published()
         fleet.is_publishing, staying = False, [one for one in devices if one.returns]
-        await until(lambda: not any(one.is_publishing for one in staying), tasks)
+        await run_until(lambda: not any(one.is_publishing for one in staying), tasks)
 
         def has_all(reader: Device, one: Device) -> bool:
             return one.acknowledged - 1 in reader.received[f"readings/{one.name}"]
 
-        await until(lambda: all(has_all(collector, x) and has_all(x, x) for x in staying), tasks)
+        await run_until(
+            lambda: all(has_all(collector, x) and has_all(x, x) for x in staying), tasks
+        )
     finally:
         for task in tasks:
             task.cancel()

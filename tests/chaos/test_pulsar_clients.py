@@ -13,22 +13,13 @@ from demo.cluster import ProcessCluster
 from magnetar import sync
 from magnetar.errors import MagnetarError
 from tests.broker.protocols.pulsar.cluster import SILENT
+from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 TOPIC = "persistent://public/default/orders"
 PATIENCE_S = 120
-
-
-def until(condition) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while time.monotonic() < deadline_s:
-        with suppress(MagnetarError):
-            if condition():
-                return
-        time.sleep(0.1)
-    raise AssertionError("the condition did not become true")
 
 
 class Traffic:
@@ -67,7 +58,12 @@ class Traffic:
 
     def wait_for_progress(self) -> None:
         wanted = self.sent + 500
-        until(lambda: len(self.received) > wanted)
+        eventually_blocking(
+            lambda: len(self.received) > wanted,
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
 
 
 @pytest.mark.parametrize("name", [None, "named"])
@@ -95,10 +91,20 @@ def test_the_owner_and_a_bookie_are_killed_and_a_broker_is_drained(tmp_path, nam
         cluster.restart("bookie-1")
         traffic.wait_for_progress()
         admin.brokers.drain(admin.topics.stats(TOPIC).owner)
-        until(lambda: admin.topics.stats(TOPIC).owner == owner)
+        eventually_blocking(
+            lambda: admin.topics.stats(TOPIC).owner == owner,
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
         traffic.wait_for_progress()
         traffic.sending.clear()
-        until(lambda: len(traffic.results) == len(traffic.received) == traffic.sent)
+        eventually_blocking(
+            lambda: len(traffic.results) == len(traffic.received) == traffic.sent,
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+            ignoring=(MagnetarError,),
+        )
 
         stored = admin.topics.stats(TOPIC).messages
         print(f"{traffic.sent} sent, {stored} stored")

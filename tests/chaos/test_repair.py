@@ -11,6 +11,7 @@ import pytest
 from demo.cluster import ProcessCluster, magnetar, tree_environment
 from demo.processes import stop
 from tests.chaos.traffic import Traffic, read_log
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -67,9 +68,10 @@ async def tool(cluster, *arguments, check=True):
 
 
 async def until_clean(cluster, *command):
-    async with asyncio.timeout(90):
-        while (await tool(cluster, *command, check=False)).returncode:
-            await asyncio.sleep(0.5)
+    async def succeeds() -> bool:
+        return not (await tool(cluster, *command, check=False)).returncode
+
+    await eventually(succeeds, timeout_s=90, pause_s=0.5)
 
 
 def files_with(cluster, name, data):

@@ -12,6 +12,7 @@ from demo.cluster import ProcessCluster
 from magnetar import Client, ConsumerType, Message
 from magnetar.errors import ConnectionFailed, OperationTimeout
 from tests.client.resizing.keyed import TOPIC, Traffic
+from tests.support.waiting import eventually
 from tests.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.extended, pytest.mark.timeout(600)]
@@ -50,9 +51,11 @@ class Group:
             consumer.acknowledge_many(messages)
 
     async def check(self, traffic: Traffic) -> None:
-        async with asyncio.timeout(PATIENCE_S):
-            while len({one.data for one in self.processed}) < len(traffic.tickets):
-                await asyncio.sleep(0.5)
+        await eventually(
+            lambda: len({one.data for one in self.processed}) >= len(traffic.tickets),
+            timeout_s=PATIENCE_S,
+            pause_s=0.5,
+        )
         traffic.check(self.processed, repeats=True)
 
 

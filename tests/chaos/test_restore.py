@@ -39,7 +39,8 @@ from tests.chaos.protocol_clients import (
 )
 from tests.server.commands import run, succeed
 from tests.server.standalone import ENVIRONMENT, standalone
-from tests.server.tools.test_restore_command import WAIT_S, until
+from tests.server.tools.test_restore_command import WAIT_S
+from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import running_zookeeper
 
 __all__ = ["standalone"]
@@ -124,7 +125,11 @@ def back_up_under_load(cluster: ProcessCluster, store: Path, stack: ExitStack) -
 
     def more_written() -> set[bytes]:
         wanted = {one.name: len(written[one.name]) + STEP for one in clients}
-        until(lambda: all(len(written[name]) >= count for name, count in wanted.items()))
+        eventually_blocking(
+            lambda: all(len(written[name]) >= count for name, count in wanted.items()),
+            timeout_s=WAIT_S,
+            pause_s=0.1,
+        )
         return {payload for name in wanted for payload in written[name]}
 
     pool = stack.enter_context(ThreadPoolExecutor(len(clients)))
@@ -135,7 +140,9 @@ def back_up_under_load(cluster: ProcessCluster, store: Path, stack: ExitStack) -
     with suppress(KafkaException):  # it has just committed by itself
         next(x for x in clients if isinstance(x, Kafka))._consumer.commit(asynchronous=False)
     more_written()
-    until(lambda: admin.topics.stats(TOPIC).offload.store_only_bytes)
+    eventually_blocking(
+        lambda: admin.topics.stats(TOPIC).offload.store_only_bytes, timeout_s=WAIT_S, pause_s=0.1
+    )
     root.create_producer(LATER).send(b"delayed", deliver_at=int((time.time() + DELAY_S) * 1000))
     acknowledged = {payload for one in clients for payload in written[one.name]}
     print(succeed("backup", "--url", cluster.service_url))
@@ -235,9 +242,13 @@ def test_consumers_of_every_protocol_continue_in_a_smaller_cluster(backup, tmp_p
             print(succeed("restore", backup.store, "--metadata", url, objects, "--lower-quorums"))
             print(succeed("fsck", "--metadata", url, objects))
             cluster.add_brokers(1)
-            until(lambda: asyncio.run(has_delivered_delayed(url)))
+            eventually_blocking(
+                lambda: asyncio.run(has_delivered_delayed(url)), timeout_s=WAIT_S, pause_s=0.1
+            )
             check(cluster, backup)
             doctor = ("doctor", "--url", cluster.service_url)
             # The Kafka consumer has just committed, and a partition learns of that a second later.
-            until(lambda: "consumer group" not in run(*doctor)[1])
+            eventually_blocking(
+                lambda: "consumer group" not in run(*doctor)[1], timeout_s=WAIT_S, pause_s=0.1
+            )
             print(succeed(*doctor))

@@ -15,7 +15,7 @@ import pytest
 from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK, free_port
 from magnetar import Client
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]
 
@@ -50,7 +50,7 @@ async def test_a_broker_that_hangs_is_left_after_some_intervals(tmp_path: Path) 
                 await asyncio.sleep(2 * INTERVAL_S)
 
                 broker.send_signal(signal.SIGUSR1)
-                await until(lambda: not (producer.is_connected or consumer.is_connected))
+                await eventually(lambda: not (producer.is_connected or consumer.is_connected))
                 print("resume", file=broker.stdin, flush=True)
 
                 await producer.send(b"after")

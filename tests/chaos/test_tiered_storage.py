@@ -6,7 +6,6 @@ Then each protocol reads it, and a topic with the same messages that stayed on t
 from __future__ import annotations
 
 import asyncio
-import time
 from contextlib import ExitStack, closing
 from hashlib import sha256
 from itertools import islice
@@ -32,6 +31,7 @@ from tests.chaos.mqtt_device import Device
 from tests.chaos.seaweedfs import BUCKET, SeaweedFs
 from tests.programs import needs
 from tests.s3_server import KEYS
+from tests.support.waiting import eventually_blocking
 
 MIB = 1 << 20
 COLD, WARM = "cold", "warm"
@@ -42,14 +42,6 @@ CACHE_BYTES = 6 * MIB
 LIMIT_S = 180
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), needs("micromamba")]
-
-
-def until(condition):
-    deadline_s = time.monotonic() + LIMIT_S
-    while not (found := condition()):
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
-    return found
 
 
 def id_of(one: pulsar.MessageId) -> tuple[int, int, int]:
@@ -79,7 +71,7 @@ def publish(cluster, topic: str, payloads: list[bytes]) -> list[tuple[int, int, 
                 partition_key=f"key/{number // BATCH}",
                 event_timestamp=number + 1,
             )
-        until(lambda: len(ids) == len(payloads))
+        eventually_blocking(lambda: len(ids) == len(payloads), timeout_s=LIMIT_S, pause_s=0.1)
     return ids
 
 
@@ -173,7 +165,7 @@ def owner(cluster) -> str:
 
 def kill_the_owner_during_an_upload(cluster, store) -> None:
     name = owner(cluster)
-    uploads = until(store.unfinished_uploads)
+    uploads = eventually_blocking(store.unfinished_uploads, timeout_s=LIMIT_S, pause_s=0.1)
     cluster.kill(name)
     cluster.start_again(name)
     assert uploads <= store.unfinished_uploads(), "the upload had ended before the kill"
@@ -181,9 +173,15 @@ def kill_the_owner_during_an_upload(cluster, store) -> None:
 
 def kill_the_store_during_an_upload(cluster, store, client) -> None:
     old, name = store.unfinished_uploads(), owner(cluster)
-    uploads = until(lambda: store.unfinished_uploads() - old)
+    uploads = eventually_blocking(
+        lambda: store.unfinished_uploads() - old, timeout_s=LIMIT_S, pause_s=0.1
+    )
     store.kill()
-    until(lambda: "offloading was postponed" in cluster.children[name].log_end(10_000))
+    eventually_blocking(
+        lambda: "offloading was postponed" in cluster.children[name].log_end(10_000),
+        timeout_s=LIMIT_S,
+        pause_s=0.1,
+    )
     cluster.restart(*{*cluster.broker_names} - {name})
     for topic in (COLD, WARM):
         with client.create_producer(topic) as producer:
@@ -247,7 +245,9 @@ def test_every_protocol_reads_the_same_from_the_store_as_from_the_bookies(
         client.admin.policies.set(at_once, topic=COLD)
         kill_the_owner_during_an_upload(cluster, store)
         kill_the_store_during_an_upload(cluster, store, client)
-        until(lambda: places(cluster, COLD) == ["store"] * LEDGERS)
+        eventually_blocking(
+            lambda: places(cluster, COLD) == ["store"] * LEDGERS, timeout_s=LIMIT_S, pause_s=0.1
+        )
         assert places(cluster, WARM) == ["bookies"] * LEDGERS
         stop(cluster.children[name] for name in cluster.broker_names)
         cluster.start_again(*cluster.broker_names)
@@ -267,7 +267,7 @@ def test_every_protocol_reads_the_same_from_the_store_as_from_the_bookies(
 
         for topic in (COLD, WARM):
             client.admin.topics.delete(topic, force=True)
-        until(lambda: len(store.keys()) == 1)
+        eventually_blocking(lambda: len(store.keys()) == 1, timeout_s=LIMIT_S, pause_s=0.1)
         print("the bucket has", store.keys())
         assert "/marker-" in store.keys()[0]
         logs = "".join(child.log.read_text() for child in cluster.children.values())

@@ -22,7 +22,7 @@ from magnetar.errors import NotSupported
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run import older_client
 from tests.chaos.long_run.tellers import Tellers
-from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until
+from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until_no_problem
 from tests.chaos.protocol_clients import ACCESS, ALL_PORTS, FAMILIES, TOPIC, Family, Sdk
 from tests.releases import unpack
 from tests.server.commands import succeed
@@ -131,7 +131,7 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
             assert has_old_formats()
         replace_each(older, release)
         replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)
-        until(has_old_formats)
+        until_no_problem(has_old_formats)
         for name in cluster.broker_names:  # each recovers the topics in the new formats
             cluster.kill(name)
             wait_for_progress()

@@ -7,6 +7,7 @@ from collections import deque
 from typing import Final
 
 from magnetar import Client, InitialPosition, MessageId, Ticket
+from tests.support.waiting import eventually
 
 READ_TOGETHER: Final = 10_000
 READ_LIMIT_MS: Final = 30_000
@@ -68,8 +69,7 @@ class Traffic:
     async def until_confirmed(self, more: int) -> None:
         """Wait until `more` further messages have a receipt."""
         wanted = len(self.confirmed) + more
-        while len(self.confirmed) < wanted:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: len(self.confirmed) >= wanted, timeout_s=120)
 
     def stop(self) -> None:
         self._stopping.set()

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 from collections.abc import Callable
 from typing import Any, Final
+
+from tests.support.waiting import WaitTimeout, eventually
 
 LIMIT_S: Final = 120.0
 
@@ -26,14 +26,11 @@ def require(condition: object, otherwise: str) -> None:
         raise Failure(otherwise)
 
 
-async def until(what: str, probe: Callable[[], Any], pause_s: float = 0.2) -> Any:
+async def require_eventually(what: str, probe: Callable[[], Any], pause_s: float = 0.2) -> Any:
     """Return the first true result of `probe`, which may be asynchronous, or raise Failure."""
     try:
-        async with asyncio.timeout(LIMIT_S):
-            while True:
-                result = probe()
-                if result := await result if inspect.isawaitable(result) else result:
-                    return result
-                await asyncio.sleep(pause_s)
-    except TimeoutError:
-        raise Failure(f"timed out after {LIMIT_S:g} s waiting until {what}") from None
+        return await eventually(probe, what=what, timeout_s=LIMIT_S, pause_s=pause_s, ignoring=())
+    except WaitTimeout as timeout:
+        raise Failure(str(timeout)) from None
+    except TimeoutError as error:
+        raise Failure(f"a request timed out while waiting until {what}") from error

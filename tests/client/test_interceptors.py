@@ -23,6 +23,7 @@ from magnetar.receiving.intercepted_consumer import InterceptedConsumer
 from magnetar.sending.intercepted_producer import InterceptedProducer
 from magnetar.sending.producer import Producer
 from tests.client.memory_broker import MemoryCluster
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -166,9 +167,9 @@ async def test_consumers_report_what_becomes_of_messages(client: Client) -> None
     consumer.acknowledge_cumulative(several[2].message_id)
     consumer.negative_acknowledge(rest[0], reason="why")
     await consumer.acknowledge_many(rest[2:])
-    async with asyncio.timeout(5):
-        while stamp.calls[-1][0] != "negative" or stamp.calls[-1][1] != b"5":
-            await asyncio.sleep(0.005)
+    await eventually(
+        lambda: stamp.calls[-1][0] == "negative" and stamp.calls[-1][1] == b"5", timeout_s=5
+    )
 
     assert stamp.calls[:8] == [("receive", b"%d" % number) for number in range(8)]
     assert stamp.calls[8:] == [

@@ -15,7 +15,8 @@ from magnetar import Client, sync
 from magnetar.errors import NotSupported
 from magnetar.tracing import Tracing
 from tests.broker.served import served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 
 class Traced:
@@ -27,7 +28,7 @@ class Traced:
         self.client = Client(url, interceptors=[self.tracing])
 
     async def spans(self, count: int) -> dict:
-        await until(lambda: len(self._exporter.get_finished_spans()) == count)
+        await eventually(lambda: len(self._exporter.get_finished_spans()) == count)
         return {span.name.split()[0]: span for span in self._exporter.get_finished_spans()}
 
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from magnetar.admin.admin import Admin
 from magnetar.errors import ResourceInUse
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.rocketmq.raw import WAIT_S
+from tests.support.waiting import eventually
 
 
 async def serve_at(admin: Admin, owner: str, other: str) -> None:

@@ -14,9 +14,9 @@ from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
 from server.cluster_commands import initialize_metadata
 from server.security import Security
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.topic.replication.clusters import clusters
+from tests.support.waiting import eventually
 
 LOOPBACK = "127.0.0.1"
 

@@ -13,9 +13,9 @@ from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import NotSupported
 from magnetar.runtime.network import Address
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.releases import unpack
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 GROUPS = [f"group-{number}" for number in range(32)]
@@ -58,7 +58,7 @@ async def test_both_releases_copy_commits_and_the_namespace_is_deleted(brokers):
             return 0 in [await raw.commit(group, "t", 0) for raw in (at_old, at_new)]
 
         for group in GROUPS:
-            await eventually(partial(commit, group))
+            await eventually(partial(commit, group), timeout_s=90)
         reader, copied = await new.create_reader("__consumer_offsets"), set()
         for _ in range(10 * len(GROUPS)):
             copied.add((await reader.read_next(30_000)).key_bytes)
@@ -93,9 +93,11 @@ async def test_groups_at_the_old_broker_are_reported_as_missing(brokers):
             return {one.name: one.state for one in (await new.admin.topics.stats("t")).groups}
 
         for group in GROUPS:
-            await eventually(partial(commit, group))
+            await eventually(partial(commit, group), timeout_s=90)
         own = {group for group in GROUPS if coordinators[group] is at_new}
-        await eventually(states, {group: "empty" * (group in own) for group in GROUPS})
+        await eventually(
+            states, {group: "empty" * (group in own) for group in GROUPS}, timeout_s=90
+        )
 
         listed = await new.admin.groups.list()
         assert {one.name for one in listed.groups} == own

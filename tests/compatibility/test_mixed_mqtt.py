@@ -14,11 +14,11 @@ from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import ConnectionFailed, NotSupported
 from magnetar.runtime.network import Address
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
 from tests.compatibility.draining import serve_at
 from tests.releases import unpack
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -104,8 +104,8 @@ async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(bro
             await publisher.disconnect()
         port = int(cluster.kafka_servers.rpartition(":")[2])
         async with kafka.connected(Address(LOOPBACK, port)) as raw:
-            await eventually(partial(raw.commit, "g", "mqtt", 1), 0)
-        await eventually(has_group)
+            await eventually(partial(raw.commit, "g", "mqtt", 1), 0, timeout_s=90)
+        await eventually(has_group, timeout_s=90)
         (last,) = await admin.messages.last_ids("mqtt")
         assert "upgrade it" in (await admin.messages.trace("mqtt", last)).warnings[0]
         with pytest.raises(NotSupported, match="upgrade it"):
@@ -115,12 +115,12 @@ async def test_the_lists_are_right_after_the_old_broker_has_unloaded_a_topic(bro
         assert not (await admin.schemas.subjects()).page.unanswered
         cluster.kill("broker-1")  # or its link for MQTT clients would load the topic again
         await asyncio.to_thread(cluster.restart, "broker-1")
-        await eventually(owner_of_topic, "broker-1")
+        await eventually(owner_of_topic, "broker-1", timeout_s=90)
         await admin.topics.unload("mqtt")
 
         await serve_at(admin, "new", "broker-1")
-        await eventually(devices, [("device", 3)])
-        await eventually(lags, [("g", 2)])
+        await eventually(devices, [("device", 3)], timeout_s=90)
+        await eventually(lags, [("g", 2)], timeout_s=90)
         assert not (await admin.topics.get("mqtt")).owner
 
         await admin.topics.stats("mqtt")

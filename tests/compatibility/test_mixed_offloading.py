@@ -19,10 +19,10 @@ from metadata import paths
 from metadata.open import open_store
 from metadata.store import child_names
 from serverlib.runtime.tcp import TcpNetwork
-from tests.broker.peers.sites import eventually
 from tests.chaos.traffic import read_log
 from tests.compatibility.test_mixed_sites import NAMESPACE, join
 from tests.releases import unpack
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 SENT = [b"message %d" % number for number in range(5)]
@@ -73,14 +73,14 @@ async def offload(client, topic):
         stats = await client.admin.topics.stats(topic)
         return stats.offload.store_only_bytes == stats.storage_bytes
 
-    await eventually(is_done)
+    await eventually(is_done, timeout_s=90)
 
 
 async def end_upgrade(metadata_url):
     """Skip the ten minutes in which an older broker may come back."""
     store = await open_store(metadata_url, network=TcpNetwork(), clock=SystemClock())
     try:
-        await eventually(lambda: child_names(store, paths.BROKERS), [])
+        await eventually(lambda: child_names(store, paths.BROKERS), [], timeout_s=90)
         await store.delete(paths.HELD_LEVEL)
     finally:
         await store.close()
@@ -125,7 +125,7 @@ async def test_an_older_broker_prevents_offloading_and_older_tools_do_no_harm(tm
             async def has_scanned():
                 return "t0 was not checked" in log.read_text()
 
-            await eventually(has_scanned)
+            await eventually(has_scanned, timeout_s=90)
         assert files(objects) == kept
 
 
@@ -153,7 +153,7 @@ async def test_a_peer_that_cannot_offload_keeps_its_ledgers(tmp_path, older, is_
                     (await old.admin.topics.stats("t")).messages == len(SENT)
                 )
 
-            await eventually(has_arrived)
+            await eventually(has_arrived, timeout_s=90)
             assert await read_log(urls["old"], "t") == SENT
             mine = await new.admin.policies.get(namespace=NAMESPACE)
             assert mine["offload_threshold_bytes"] == 0
@@ -183,7 +183,7 @@ async def test_a_copied_folder_finds_its_newer_objects_and_takes_them_over(tmp_p
         async def has_listed_the_store():
             return "admin ledgers take-over" in run("doctor", f"--url={url}").stdout
 
-        await eventually(has_listed_the_store)
+        await eventually(has_listed_the_store, timeout_s=90)
         assert "persistent://public/default/t" in admin("unclaimed")
         *first, last = (str(one["ledger_id"]) for one in json.loads(admin("unclaimed", "--json")))
         assert admin("adopt", *first, "--topic=found") == "found has 4 messages\n"
@@ -194,5 +194,5 @@ async def test_a_copied_folder_finds_its_newer_objects_and_takes_them_over(tmp_p
         async def is_swept():
             return len(files(objects)) == 2
 
-        await eventually(is_swept)
+        await eventually(is_swept, timeout_s=90)
         assert await read_log(url, "found") == SENT[:4]

@@ -17,10 +17,10 @@ from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.runtime.network import Address
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.releases import unpack
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 NAMESPACE = "public/default"
@@ -69,7 +69,7 @@ async def fail_over(client, target):
         found.append(await client.admin.clusters.failover(NAMESPACE, target))
         return not found[-1].waiting
 
-    await eventually(is_done)
+    await eventually(is_done, timeout_s=90)
     return found[-1]
 
 
@@ -84,7 +84,7 @@ async def test_a_failover_says_that_values_may_be_missing(urls, source, target, 
         async with await active.create_producer("prices") as producer:
             await producer.send(b"1", partition_key="apple")
         await active.admin.topics.compact("prices")
-        await eventually(lambda: standby.admin.policies.get(namespace=NAMESPACE))
+        await eventually(lambda: standby.admin.policies.get(namespace=NAMESPACE), timeout_s=90)
 
         [gap] = (await fail_over(clients[asked], target)).gaps
 
@@ -110,7 +110,7 @@ async def test_a_failover_says_that_the_older_site_lacks_the_offsets_of_groups(u
                 "groups" in x.waiting for x in (await new.admin.topics.stats("t")).replication
             )
 
-        await eventually(is_reported)
+        await eventually(is_reported, timeout_s=90)
 
         [gap] = (await fail_over(new, "old")).gaps
 
@@ -146,7 +146,7 @@ async def test_the_older_site_gets_a_large_message_and_keeps_sharing_policies(ur
         async with await new.create_producer("images") as producer:
             await producer.send(large)
             await producer.send(b"last")
-        await eventually(lambda: old.admin.policies.get(namespace=NAMESPACE))
+        await eventually(lambda: old.admin.policies.get(namespace=NAMESPACE), timeout_s=90)
 
         assert not (await fail_over(new, "old")).gaps
 

@@ -13,8 +13,8 @@ from magnetar import AuthenticationBasic, AuthenticationToken, Client
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import Unauthorized
 from tests.broker.access.guarded import KEY, SECRET
-from tests.broker.peers.sites import eventually
 from tests.releases import unpack
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -66,9 +66,9 @@ async def test_both_releases_obey_new_permissions_and_ignore_an_older_grant(urls
         for client, name in ((old, "earlier"), (new, "later")):
             await client.admin.users.create(name, PASSWORD, tenant="public")
             await client.admin.permissions.grant(f"public/{name}", ["consume"], namespace=NAMESPACE)
-        await eventually(partial(allowed_is, True, urls, "public/later"))
+        await eventually(partial(allowed_is, True, urls, "public/later"), timeout_s=90)
         assert await allowed_is(False, urls, "public/earlier")
 
         denial = Acl(f"User:{NAMESPACE}/later", "all", "topic", "orders", permission="deny")
         await new.admin.acls.create(NAMESPACE, [denial])
-        await eventually(partial(allowed_is, False, urls, "public/later"))
+        await eventually(partial(allowed_is, False, urls, "public/later"), timeout_s=90)

@@ -14,7 +14,6 @@ import pytest
 from magnetar import Client
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import SystemClock
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_share_groups import has_nothing, take
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -26,6 +25,7 @@ from tests.compatibility.write_protocols import HOUR_MS, Server
 from tests.server.commands import RUN_LIMIT_S, succeed
 from tests.sim.kafka.share_member import ShareMember
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 

@@ -11,10 +11,10 @@ import pytest
 from demo.ports import free_port
 from magnetar import Client, ConsumerType
 from magnetar.admin.values import Permission
-from tests.broker.peers.sites import eventually
 from tests.compatibility.conftest import SINCE_0_2
 from tests.compatibility.write_folder import ASSEMBLY, AWAY, GROWN, PARTS, send_numbers
 from tests.compatibility.write_sites import backlog, site
+from tests.support.waiting import eventually
 
 pytestmark = SINCE_0_2
 

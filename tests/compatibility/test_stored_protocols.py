@@ -14,7 +14,6 @@ from magnetar import Client, ConsumerType
 from magnetar.errors import IncompatibleSchema
 from magnetar.runtime.clock import SystemClock
 from server.folder_identity import renew_identity
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -31,6 +30,7 @@ from tests.compatibility.write_protocols import (
     parcel,
     running,
 )
+from tests.support.waiting import eventually
 
 pytestmark = SINCE_0_3
 TABLE = {"a": b"a2", "c": b"c1", "d": b"d2"}

@@ -14,7 +14,6 @@ from magnetar.admin.values import Permission
 from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
-from tests.broker.peers.sites import eventually
 from tests.compatibility.conftest import SINCE_0_2
 from tests.compatibility.write_folder import send_numbers
 from tests.compatibility.write_sites import (
@@ -27,6 +26,7 @@ from tests.compatibility.write_sites import (
     scheduled,
     site,
 )
+from tests.support.waiting import eventually
 
 pytestmark = SINCE_0_2
 UNBILLED = [number for number in range(60) if number % 3 == 2 or (number % 3 == 0 and number >= 30)]

@@ -21,7 +21,6 @@ import server.parts as parts
 from magnetar import Client
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.exchange_values import QueuePolicy
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_share_groups import take
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -30,6 +29,7 @@ from tests.compatibility.write_protocols import Server, running
 from tests.server.commands import succeed
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, REJECT, RELEASE, ShareMember
+from tests.support.waiting import eventually
 
 SALES = "shop/sales"
 DENIAL = Acl("User:ann", "all", "topic", "salaries", permission="deny")

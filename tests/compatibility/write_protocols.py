@@ -27,11 +27,11 @@ from demo.ports import LOOPBACK, free_port
 from magnetar import TOMBSTONE, Client, ConsumerType, InitialPosition
 from magnetar.runtime.network import Address
 from magnetar.schema import AvroSchema
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_transactions import Producer
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 HOUR_MS = 3_600_000

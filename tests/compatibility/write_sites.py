@@ -23,8 +23,8 @@ from demo.ports import LOOPBACK, free_port
 from magnetar import Client, ConsumerType
 from magnetar.errors import SubscriptionNotFound
 from magnetar.runtime.network import Address
-from tests.broker.peers.sites import eventually
 from tests.compatibility.write_folder import YEAR_2100_MS, send_numbers
+from tests.support.waiting import eventually
 
 SITES = ("east", "west")
 SHOP, ORDERS = "public/shop", "public/shop/orders"

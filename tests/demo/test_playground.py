@@ -18,9 +18,9 @@ from broker.service.doctor.findings import LAGGING_S
 from demo import playground_clients as others
 from demo.playground import ORDERS, PAYMENTS, REMINDERS
 from magnetar import Client
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.world import Visitor
 from tests.demo.test_demo import REPOSITORY, children_of
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
@@ -50,11 +50,11 @@ async def check_other_systems_clients(client: Client) -> None:
         return sorted(one.topic.rpartition("/")[2] for one in findings if one.severity != "note")
 
     count = len(others.DEVICES)
-    await eventually(devices, (count, count + 1, count))
-    await eventually(group_has_read)
-    await eventually(workers, (2, True))
-    await eventually(schema_versions, 2)
-    await eventually(problems, [others.NEGLECTED_QUEUE, "payments-billing-dead"])
+    await eventually(devices, (count, count + 1, count), timeout_s=90)
+    await eventually(group_has_read, timeout_s=90)
+    await eventually(workers, (2, True), timeout_s=90)
+    await eventually(schema_versions, 2, timeout_s=90)
+    await eventually(problems, [others.NEGLECTED_QUEUE, "payments-billing-dead"], timeout_s=90)
     (waiting,) = (await topics.stats(others.NEGLECTED_QUEUE)).subscriptions
     assert time.time() - waiting.oldest_backlog_ms / 1000 < LAGGING_S, "doctor must not need an age"
 
@@ -65,7 +65,7 @@ async def check_other_systems_clients(client: Client) -> None:
     async def workers_are_back() -> bool:
         return (await topics.stats(others.WORKED_QUEUE)).outgoing.messages > before + 4
 
-    await eventually(workers_are_back)
+    await eventually(workers_are_back, timeout_s=90)
 
 
 async def test_the_playground_serves_traffic_and_leaves_nothing_behind(tmp_path: Path) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from typing import Final
 
 from magnetar import AuthenticationToken
@@ -35,10 +33,3 @@ def consume(consumer: Consumer, count: int) -> list[bytes]:
     messages = [consumer.receive(TIMEOUT_S * 1000) for _ in range(count)]
     consumer.acknowledge_cumulative(messages[-1])
     return [message.data for message in messages]
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, f"still false after {TIMEOUT_S} s"
-        time.sleep(0.5)

@@ -14,8 +14,9 @@ from typing import Final
 import pytest
 
 from demo.ports import LOOPBACK, free_port
-from tests.deploy.clients import wait_until
+from tests.deploy.clients import TIMEOUT_S
 from tests.deploy.compose_file import DEPLOY
+from tests.support.waiting import eventually_blocking
 
 LIMIT_S: Final = 600.0
 BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-debian:bookworm"
@@ -107,7 +108,11 @@ class Project:
         return self.compose("exec", "-T", token, "broker", "magnetar", *arguments)
 
     def wait_until_healthy(self, servers: int, proxies: int = 2) -> None:
-        wait_until(lambda: self.compose("ps").count("(healthy)") == servers + proxies)
+        eventually_blocking(
+            lambda: self.compose("ps").count("(healthy)") == servers + proxies,
+            timeout_s=TIMEOUT_S,
+            pause_s=0.5,
+        )
 
     def token(self, service: str = "broker") -> str:
         return self.compose("exec", "-T", service, "cat", "/secrets/admin.token").strip()

@@ -11,11 +11,12 @@ import pytest
 from demo.ports import free_port
 from magnetar import __version__
 from magnetar.errors import Unauthorized
-from tests.deploy.clients import connect, consume, numbered, publish, wait_until
+from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import COMPOSE, DEPLOY
 from tests.deploy.host import Host
 from tests.deploy.project import ARE_IMAGES_BUILT, LOGIN, Project, output_of, require_image
 from tests.releases import extract
+from tests.support.waiting import eventually_blocking
 
 RELEASE = "558ad10"
 LAST_RELEASE = "7faedef1"
@@ -135,14 +136,22 @@ def test_a_bookie_that_lost_its_disk_returns_once_the_loss_is_accepted(project: 
     project.wait_until_healthy(3 + 3 + 2)
     project.compose("exec", "-T", "--index=1", "bookie", "mv", "/disks/2/log", "/disks/2/lost")
     project.compose("restart", "bookie")
-    wait_until(lambda: "--accept-loss" in project.compose("logs", "bookie"))
+    eventually_blocking(
+        lambda: "--accept-loss" in project.compose("logs", "bookie"),
+        timeout_s=TIMEOUT_S,
+        pause_s=0.5,
+    )
 
     [lost] = output_of("docker", "ps", "-aq", f"--filter=name={project.name}.bookie.2").split()
     output_of("docker", "stop", lost)
     once = project.compose(
         "run", "--detach", "--no-deps", "-e", "REPLICA=2", "bookie", "--accept-loss"
     ).strip()
-    wait_until(lambda: "bookie-2 ready" in output_of("sh", "-c", f"docker logs {once} 2>&1"))
+    eventually_blocking(
+        lambda: "bookie-2 ready" in output_of("sh", "-c", f"docker logs {once} 2>&1"),
+        timeout_s=TIMEOUT_S,
+        pause_s=0.5,
+    )
     output_of("docker", "rm", "--force", once)
     output_of("docker", "start", lost)
 
@@ -174,7 +183,11 @@ def test_prometheus_scrapes_every_replica(more_files) -> None:
 
         project.wait_until_healthy(3 + 3 + 2 + 1)
         query = "promtool", "query", "instant", "http://127.0.0.1:9090", "sum(up)"
-        wait_until(lambda: "=> 5 " in project.compose("exec", "-T", "prometheus", *query))
+        eventually_blocking(
+            lambda: "=> 5 " in project.compose("exec", "-T", "prometheus", *query),
+            timeout_s=TIMEOUT_S,
+            pause_s=0.5,
+        )
 
 
 def released_compose_file(folder: Path, release: str = RELEASE) -> Path:
@@ -240,7 +253,11 @@ def test_the_data_of_the_released_file_opens_and_is_then_protected(tmp_path: Pat
         # The worst order: the two empty servers come first, and would be a majority.
         project.files = (COMPOSE,)
         project.compose("up", "--detach", "zookeeper-2", "zookeeper-3")
-        wait_until(lambda: project.compose("logs", "zookeeper-3").count("not currently serv") > 5)
+        eventually_blocking(
+            lambda: project.compose("logs", "zookeeper-3").count("not currently serv") > 5,
+            timeout_s=TIMEOUT_S,
+            pause_s=0.5,
+        )
         project.compose("up", "--detach")
         project.wait_until_healthy(3 + 3 + 2)
         project.compose("kill", "zookeeper")

@@ -18,13 +18,14 @@ from demo.ports import LOOPBACK, free_port
 from magnetar import __version__
 from magnetar.cli.app import app
 from tests.deploy.api_server import api_server
-from tests.deploy.clients import connect, consume, numbered, publish, wait_until
+from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.pods import Object, as_compose_file, of_kind
 from tests.deploy.project import Project, output_of
 from tests.deploy.test_image_scripts import program, run
 from tests.programs import needs
 from tests.releases import COMMITS, extract
+from tests.support.waiting import eventually_blocking
 
 CHART = DEPLOY / "helm"
 EVERYTHING = (
@@ -504,7 +505,11 @@ def test_the_pods_serve_an_external_client_with_tls(
     monkeypatch.setenv("MAGNETAR_TLS_TRUST_CERTS", str(tmp_path / "tls/ca.crt"))
 
     with Project(tmp_path / "pods.yml").up() as project:
-        wait_until(lambda: project.compose("ps").count("(healthy)") == 3 + 3 + 2)
+        eventually_blocking(
+            lambda: project.compose("ps").count("(healthy)") == 3 + 3 + 2,
+            timeout_s=TIMEOUT_S,
+            pause_s=0.5,
+        )
         [zookeeper] = pods_of("")["zookeeper"]["spec"]["containers"]
         alive = zookeeper["livenessProbe"]["exec"]["command"]
         project.compose("exec", "-T", "demo-zookeeper-0", *alive)

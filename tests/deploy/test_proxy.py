@@ -14,10 +14,11 @@ from demo.ports import LOOPBACK
 from magnetar import AuthenticationToken, sync
 from tests.chaos.long_run.traffic import Threads, Traffic
 from tests.chaos.protocol_clients import FAMILIES, TOPIC
-from tests.deploy.clients import connect, consume, numbered, wait_until
+from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.host import PROGRAMS, Host, Rest
 from tests.deploy.project import LOGIN, output_of
+from tests.support.waiting import eventually_blocking
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_200), pytest.mark.usefixtures("images")]
 
@@ -173,7 +174,9 @@ def test_at_the_limit_of_connections_only_a_new_one_is_refused(host):
         assert all(responds(device, b"\xc0\0", b"\xd0\0") for device in devices)
         assert "public" in host.request("/admin/v2/tenants")
         devices[0].close()
-        wait_until(lambda: mqtt_device(host, stack, "late"))
+        eventually_blocking(
+            lambda: mqtt_device(host, stack, "late"), timeout_s=TIMEOUT_S, pause_s=0.5
+        )
 
 
 def test_a_broker_without_zookeeper_keeps_its_connections(host):
@@ -185,7 +188,11 @@ def test_a_broker_without_zookeeper_keeps_its_connections(host):
     with socket.create_connection(address, 60) as old:
         assert asks_for_health(old)
         host.project.compose("kill", "zookeeper", "zookeeper-2")
-        wait_until(lambda: host.project.compose("ps", "broker").count("(unhealthy)") == 2)
+        eventually_blocking(
+            lambda: host.project.compose("ps", "broker").count("(unhealthy)") == 2,
+            timeout_s=TIMEOUT_S,
+            pause_s=0.5,
+        )
 
         assert asks_for_health(old)
         with socket.create_connection(address, 60) as new:
@@ -204,7 +211,11 @@ def test_a_bookie_is_not_taken_for_a_broker(host):
         "8000=bookie:8000",
     )
 
-    wait_until(lambda: output_of("sh", "-c", f"docker logs {proxy} 2>&1").count("is DOWN") >= 3)
+    eventually_blocking(
+        lambda: output_of("sh", "-c", f"docker logs {proxy} 2>&1").count("is DOWN") >= 3,
+        timeout_s=TIMEOUT_S,
+        pause_s=0.5,
+    )
 
 
 def run_worker(host, **variables) -> None:
@@ -213,7 +224,11 @@ def run_worker(host, **variables) -> None:
     before = starts_of_containers(host.project)
     host.project.compose("up", "--detach")
     is_ready = "probe magnetar worker >/dev/null && echo ready || true"
-    wait_until(lambda: host.project.compose("exec", "-T", "broker", "sh", "-c", is_ready))
+    eventually_blocking(
+        lambda: host.project.compose("exec", "-T", "broker", "sh", "-c", is_ready),
+        timeout_s=TIMEOUT_S,
+        pause_s=0.5,
+    )
     assert before < starts_of_containers(host.project)
 
 
@@ -226,7 +241,9 @@ def test_the_programs_of_the_console_run_beside_a_worker(host):
     host.project.files = host.project.files[:1]
     host.project.compose("up", "--detach")
     proxy = f"--filter=name={host.project.name}-protocols"
-    wait_until(lambda: "(unhealthy)" in output_of("docker", "ps", proxy))
+    eventually_blocking(
+        lambda: "(unhealthy)" in output_of("docker", "ps", proxy), timeout_s=TIMEOUT_S, pause_s=0.5
+    )
 
 
 def test_tls_is_turned_on_for_all_clients_and_for_new_servers(host, tmp_path):

@@ -7,9 +7,10 @@ import pytest
 from demo.ports import free_port
 from magnetar import InitialPosition
 from magnetar.sync import Client
-from tests.deploy.clients import connect, consume, numbered, publish, wait_until
+from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.project import Project, output_of
+from tests.support.waiting import eventually_blocking
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]
 
@@ -33,7 +34,7 @@ def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:
             publish(east, "orders", numbered(0, 1_000))
             with east.subscribe("orders", "s", initial_position=InitialPosition.Earliest) as first:
                 assert consume(first, 400) == numbered(0, 400)
-            wait_until(lambda: has_crossed(east))
+            eventually_blocking(lambda: has_crossed(east), timeout_s=TIMEOUT_S, pause_s=0.5)
 
         project.compose("kill", "east-broker", "east-bookie", "east-zookeeper")
 
@@ -43,7 +44,7 @@ def test_a_subscription_moves_west_when_east_dies_and_then_back() -> None:
                 assert consume(second, 700) == numbered(400, 1_100)
             project.compose("up", "--detach")
             wait_until_joined(project)
-            wait_until(lambda: has_crossed(west))
+            eventually_blocking(lambda: has_crossed(west), timeout_s=TIMEOUT_S, pause_s=0.5)
 
         with connect(project.url_of("east-broker"), token) as east:
             assert consume(east.subscribe("orders", "s"), 100) == numbered(1_100, 1_200)

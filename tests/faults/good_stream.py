@@ -25,6 +25,7 @@ from tenants.policies import TopicPolicies
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 ANY_PORT = Address("127.0.0.1", 0)
 BOOKIE = BookieId("bookie-1")
@@ -86,9 +87,7 @@ class GoodStream:
     async def moved(self) -> None:
         """Wait until some more messages have been published and received."""
         wanted = self._published + 5
-        async with asyncio.timeout(TIMEOUT_S):
-            while len(self._received) < wanted:
-                await asyncio.sleep(0)
+        await eventually(lambda: len(self._received) >= wanted, timeout_s=TIMEOUT_S)
 
     async def end(self, running: asyncio.Task[None]) -> None:
         """Stop the stream, and assert that no message was lost, repeated or reordered."""

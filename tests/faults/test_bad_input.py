@@ -37,6 +37,7 @@ from metadata.cluster import ClusterKeys
 from metadata.served.client import ServedStore
 from serverlib.runtime.tcp import TcpNetwork
 from tests.faults.good_stream import BOOKIE, Nodes, undisturbed
+from tests.support.waiting import eventually
 
 TIMEOUT_S = 30.0
 LEDGER = LedgerId(999)
@@ -98,9 +99,7 @@ async def test_a_link_cut_in_the_middle_of_a_frame_leaves_nothing() -> None:
                 await writer.wait_closed()
         server = made.bookie.server
         assert server is not None
-        async with asyncio.timeout(TIMEOUT_S):
-            while server.link_count > 1:  # the broker's
-                await asyncio.sleep(0)
+        await eventually(lambda: server.link_count <= 1, timeout_s=TIMEOUT_S)  # the broker's
 
 
 @pytest.mark.parametrize("kind", ["bookie", "metadata"])

@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from typing import Protocol
 
 from magnetar import Client
-
-TIMEOUT_S = 30.0
-"""The default timeout of a wait for something that must happen."""
 
 
 class FeatureCluster(Protocol):
@@ -61,13 +56,6 @@ async def kill_owner(cluster: FeatureCluster, topic: str) -> str:
     name = await cluster.owner_of(topic)
     await cluster.kill(name)
     return name
-
-
-async def eventually(condition: Callable[[], bool], limit_s: float = TIMEOUT_S) -> None:
-    """Wait until the condition holds, or raise TimeoutError."""
-    async with asyncio.timeout(limit_s):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def client_of(cluster: FeatureCluster) -> Client:

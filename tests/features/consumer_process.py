@@ -16,7 +16,8 @@ from pathlib import Path
 from demo.cluster import tree_environment
 from demo.processes import Child, start
 from magnetar import Client, ConsumerType, InitialPosition
-from tests.features.cluster import FeatureCluster, eventually
+from tests.features.cluster import FeatureCluster
+from tests.support.waiting import eventually
 
 TAKEN, DURABLE = "taken ", "all durable"
 STARTED_S = 60.0
@@ -38,7 +39,9 @@ class ConsumerProcess:
 
     async def until_taken(self, count: int) -> None:
         """Wait until the consumer has received `count` messages, and fail if it exits."""
-        await eventually(lambda: self._require_alive_unless(len(self.taken()) >= count), STARTED_S)
+        await eventually(
+            lambda: self._require_alive_unless(len(self.taken()) >= count), timeout_s=STARTED_S
+        )
 
     async def until_durable(self) -> None:
         """Wait until all acknowledgements are durable, and fail if the consumer exits."""

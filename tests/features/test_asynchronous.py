@@ -7,7 +7,8 @@ import asyncio
 import pytest
 
 from magnetar import Consumer, InitialPosition
-from tests.features.cluster import FeatureCluster, client_of, eventually
+from tests.features.cluster import FeatureCluster, client_of
+from tests.support.waiting import eventually
 
 MESSAGES, SLOW_CONSUMERS = 2_000, 5
 WORK_S = 1.0

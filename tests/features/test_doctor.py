@@ -14,10 +14,10 @@ from typer.testing import CliRunner, Result
 from magnetar import Client, ConsumerType, DeadLetterPolicy, ProducerAccessMode
 from magnetar.cli.app import app
 from magnetar.errors import MagnetarError
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import clusters
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import BOOKIES, EmbeddedCluster
+from tests.support.waiting import eventually
 
 TOPIC = "orders"
 FAULTS = []

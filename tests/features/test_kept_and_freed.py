@@ -15,6 +15,7 @@ from magnetar import Client, InitialPosition
 from magnetar.ids import BookieId
 from tests.features.cluster import FeatureCluster, client_of
 from tests.features.embedded_cluster import Options
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -91,9 +92,11 @@ async def _topic_bytes(client: Client, topic: str) -> int:
 
 async def _freed(client: Client, topic: str, most_bytes: int) -> None:
     """Wait until the topic has no more; raises TimeoutError."""
-    async with asyncio.timeout(FREED_WITHIN_S):
-        while await _topic_bytes(client, topic) > most_bytes:
-            await asyncio.sleep(0.2)
+
+    async def is_small_enough() -> bool:
+        return await _topic_bytes(client, topic) <= most_bytes
+
+    await eventually(is_small_enough, timeout_s=FREED_WITHIN_S, pause_s=0.2)
 
 
 async def _freed_on_bookies(

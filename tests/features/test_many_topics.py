@@ -8,7 +8,8 @@ import pytest
 
 from broker.settings import BrokerLimits
 from magnetar import Consumer, InitialPosition
-from tests.features.cluster import FeatureCluster, client_of, eventually, kill_owner
+from tests.features.cluster import FeatureCluster, client_of, kill_owner
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 

@@ -13,6 +13,7 @@ import pytest
 
 from magnetar import Consumer, ConsumerType, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 
@@ -72,9 +73,7 @@ async def test_nineteen_go_on_while_one_comes_and_goes(
                 producer.send(b"%d" % sent, partition_key=f"key-{sent % KEYS}")
                 sent += 1
             await producer.flush()
-            async with asyncio.timeout(30):
-                while len(seen) < sent:
-                    await asyncio.sleep(0.005)
+            await eventually(lambda: len(seen) >= sent)
             return [one.received - old for one, old in zip(others, before, strict=True)]
 
         shares = []

@@ -11,6 +11,7 @@ from magnetar.errors import ConsumerBusy
 from magnetar.wire import broker_pb2 as pb
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 from tests.features.raw_consumer import raw_consumer
+from tests.support.waiting import eventually
 
 MESSAGES = 600
 OVERLAPPING, ACKNOWLEDGED = 10, 4
@@ -53,9 +54,7 @@ async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it
         ]
         producer = await client.create_producer(topic, batching_max_allowed_size_in_bytes=500)
         await (await producer.send_many([b"%d" % n for n in range(MESSAGES // 2)]))
-        async with asyncio.timeout(30):
-            while len(seen["first"]) < MESSAGES // 2:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: len(seen["first"]) >= MESSAGES // 2)
         standby = list(seen["second"])
         tasks[0].cancel()
         await asyncio.gather(tasks[0], return_exceptions=True)
@@ -63,9 +62,7 @@ async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it
 
         killed = await kill_owner(cluster, topic)
         await (await producer.send_many([b"%d" % n for n in range(MESSAGES // 2, MESSAGES)]))
-        async with asyncio.timeout(60):
-            while len(seen["second"]) < MESSAGES // 2:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: len(seen["second"]) >= MESSAGES // 2, timeout_s=60)
         tasks[1].cancel()
         await asyncio.gather(tasks[1], return_exceptions=True)
         await cluster.restart(killed)

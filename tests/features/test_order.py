@@ -19,7 +19,8 @@ from magnetar import (
     Ticket,
 )
 from magnetar.message_id import stored_id
-from tests.features.cluster import FeatureCluster, client_of, eventually, kill_owner
+from tests.features.cluster import FeatureCluster, client_of, kill_owner
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -48,7 +49,7 @@ class Log:
 
     async def until_all_of(self, wanted: set[MessageId]) -> None:
         """Wait until each of them was processed by somebody; raises TimeoutError."""
-        await eventually(lambda: wanted <= self.messages.keys(), ALL_WITHIN_S)
+        await eventually(lambda: wanted <= self.messages.keys(), timeout_s=ALL_WITHIN_S)
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

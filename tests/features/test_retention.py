@@ -6,7 +6,6 @@ files to 1.3 times that plus one file.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -20,8 +19,8 @@ from magnetar.ids import BookieId
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies
-from tests.features.cluster import eventually
 from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 KIB, MIB = 1 << 10, 1 << 20
 WAIT_LIMIT_S = 90
@@ -45,10 +44,6 @@ SMALL = Options(
         limits=BookieLimits(file_bytes=FILE_BYTES, read_only_below_bytes=MIB, reserve_bytes=KIB),
     ),
 )
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    await eventually(condition, WAIT_LIMIT_S)
 
 
 def live_bytes(cluster: EmbeddedCluster) -> dict[str, int]:
@@ -90,10 +85,14 @@ async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) ->
         # What no subscription wants may go while the rest is still being published.
         await (await client.subscribe("orders", "s")).close()
         await publish(client, "orders", 6 * MIB)
-        await until(lambda: max(live_bytes(cluster).values()) > 6 * MIB)
+        await eventually(
+            lambda: max(live_bytes(cluster).values()) > 6 * MIB, timeout_s=WAIT_LIMIT_S
+        )
         await consume_all(client, "orders", 6 * KIB)
 
-        await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
+        await eventually(
+            lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES), timeout_s=WAIT_LIMIT_S
+        )
 
 
 @pytest.mark.extended
@@ -108,7 +107,9 @@ async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
         await publish(client, "orders", 4 * MIB)
         await consume_all(client, "orders", 4 * KIB)
 
-        await until(lambda: within(cluster, kept_bytes, LEDGER_BYTES, FILE_BYTES))
+        await eventually(
+            lambda: within(cluster, kept_bytes, LEDGER_BYTES, FILE_BYTES), timeout_s=WAIT_LIMIT_S
+        )
         assert min(live_bytes(cluster).values()) >= kept_bytes - 2 * LEDGER_BYTES
 
 
@@ -119,10 +120,11 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
         await publish(client, "orders", 2 * MIB)
         await consume_all(client, "orders", 2 * KIB)
         rounds = {name: node.garbage.rounds for name, node in cluster.bookies.items()}
-        await until(
+        await eventually(
             lambda: all(
                 node.garbage.rounds >= rounds[name] + 3 for name, node in cluster.bookies.items()
             ),
+            timeout_s=WAIT_LIMIT_S,
         )
         assert max(live_bytes(cluster).values()) > 2 * MIB
         reader = await client.create_reader("orders")
@@ -130,7 +132,9 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
 
         cluster.clock.wall_offset_ms = 11 * 60_000
 
-        await until(lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES))
+        await eventually(
+            lambda: within(cluster, 0, STATE_BYTES, FILE_BYTES), timeout_s=WAIT_LIMIT_S
+        )
 
 
 @pytest.mark.extended
@@ -148,7 +152,9 @@ async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: P
         await consume_all(client, "kept", 20 * 64)
         await consume_all(client, "consumed", 20 * 256)
 
-        await until(lambda: within(cluster, 20 * 64 * KIB, LEDGER_BYTES, FILE_BYTES))
+        await eventually(
+            lambda: within(cluster, 20 * 64 * KIB, LEDGER_BYTES, FILE_BYTES), timeout_s=WAIT_LIMIT_S
+        )
 
         reader = await client.create_reader("kept")
         found = [await reader.read_next(5_000) for _ in range(20 * 64)]
@@ -166,7 +172,9 @@ async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path
             message = await consumer.receive(30_000)
         await consumer.acknowledge_cumulative(message)
 
-        await until(lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES))
+        await eventually(
+            lambda: within(cluster, MIB, LEDGER_BYTES, FILE_BYTES), timeout_s=WAIT_LIMIT_S
+        )
 
 
 @pytest.mark.extended
@@ -183,13 +191,14 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
 
         await broker.lifecycle.delete("orders", force=True)
 
-        await until(
+        await eventually(
             lambda: (
                 not any(
                     set(ledgers) & set(node.storage.index.ledgers())
                     for node in cluster.bookies.values()
                 )
             ),
+            timeout_s=WAIT_LIMIT_S,
         )
         for node in cluster.bookies.values():
             assert not set(await node.storage.ledger_ids()) & set(ledgers)
@@ -205,4 +214,6 @@ async def test_the_same_at_full_size_with_the_settings_of_a_cluster(tmp_path: Pa
         assert max(live_bytes(cluster).values()) > messages * 10 * KIB
         await consume_all(client, "orders", messages)
 
-        await until(lambda: within(cluster, 0, STATE_BYTES, file_bytes))
+        await eventually(
+            lambda: within(cluster, 0, STATE_BYTES, file_bytes), timeout_s=WAIT_LIMIT_S
+        )

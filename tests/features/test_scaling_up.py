@@ -12,6 +12,7 @@ import pytest
 
 from magnetar import Consumer, ConsumerType, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
+from tests.support.waiting import eventually
 
 KEYS, WORK_S = 60, 0.01
 BACKLOG = 1_800
@@ -69,16 +70,12 @@ async def test_three_more_workers_take_their_share_and_keep_the_order_of_keys(
             await producer.ready()
             producer.send(b"%d" % number, partition_key=f"key-{number % KEYS}")
         await producer.flush()
-        async with asyncio.timeout(60):
-            while workers.done[0] < 100:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: workers.done[0] >= 100, timeout_s=60)
 
         for _ in range(JOINING):
             workers.add(await worker())
         before = workers.done[0]
-        async with asyncio.timeout(120):
-            while sum(workers.done) < BACKLOG:
-                await asyncio.sleep(0.05)
+        await eventually(lambda: sum(workers.done) >= BACKLOG, timeout_s=120, pause_s=0.05)
         for task in workers.tasks:
             task.cancel()
         await asyncio.gather(*workers.tasks, return_exceptions=True)

@@ -11,8 +11,8 @@ import pytest
 
 from magnetar import Client, CompressionType, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import InvalidArgument, TopicNotFound
-from tests.broker.peers.sites import eventually
 from tests.features.cluster import client_of, kill_owner
+from tests.support.waiting import eventually
 
 KEYS = (None, "a", "ab", "é", "")
 WORDS = ("tripod", "pod", "étoile", "a", "")

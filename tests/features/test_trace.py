@@ -8,9 +8,9 @@ import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy
 from magnetar.errors import InvalidArgument, MessageNotFound
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.features.cluster import client_of, kill_owner
+from tests.support.waiting import eventually
 
 
 async def states(client, topic, message_id) -> dict:

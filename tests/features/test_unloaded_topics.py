@@ -8,9 +8,9 @@ import pytest
 
 from broker.protocols.http.metrics import BrokerMetrics
 from broker.settings import BrokerLimits
-from tests.broker.peers.sites import eventually
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 UNATTENDED = "magnetar_topic_backlog_without_consumers_messages"

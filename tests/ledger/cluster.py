@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 from ledger.driver import LedgerLimits, LedgerStore
@@ -22,6 +21,7 @@ from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
 from tests.ledger.memory_bookies import MemoryBookies
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 LIMITS = LedgerLimits(
@@ -33,7 +33,6 @@ LIMITS = LedgerLimits(
     metadata_retry_min_s=0.001,
     overload_pause_min_s=0.001,
 )
-WAIT_S = 30.0
 
 
 class Cluster:
@@ -65,7 +64,7 @@ class Cluster:
                 incarnation=incarnation,
             )
         )
-        await until(
+        await eventually(
             lambda: any(
                 one.bookie_id == name and one.incarnation == incarnation
                 for one in self.directory.all()
@@ -74,7 +73,7 @@ class Cluster:
 
     async def unregister(self, name: str) -> None:
         await self.repository.unregister(BookieId(name))
-        await until(lambda: all(one.bookie_id != name for one in self.directory.all()))
+        await eventually(lambda: all(one.bookie_id != name for one in self.directory.all()))
 
     async def create_topic(self) -> None:
         await self.topics.create(TopicRecord(TOPIC))
@@ -112,13 +111,6 @@ async def cluster(*names: str) -> AsyncIterator[Cluster]:
         await embedded.close()
 
 
-async def until(holds: Callable[[], bool]) -> None:
-    """Run the loop until the condition holds, or raise TimeoutError after `WAIT_S`."""
-    async with asyncio.timeout(WAIT_S):
-        while not holds():
-            await asyncio.sleep(0)
-
-
 class Results:
     """Collects the results that callbacks receive."""
 
@@ -129,7 +121,7 @@ class Results:
         self.all.append(result)
 
     async def wait(self, count: int) -> None:
-        await until(lambda: len(self.all) >= count)
+        await eventually(lambda: len(self.all) >= count)
 
     @property
     def errors(self) -> list[LedgerError]:
@@ -169,5 +161,4 @@ __all__ = [
     "cluster",
     "fill",
     "read_all",
-    "until",
 ]

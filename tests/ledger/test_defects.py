@@ -13,9 +13,10 @@ from ledger.writer import WriterState
 from magnetar.errors import EntryUnknown, RecoveryAborted
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import Fragment
-from tests.ledger.cluster import LIMITS, Results, cluster, until
+from tests.ledger.cluster import LIMITS, Results, cluster
 from tests.ledger.cores import WriterRun, bookies, metadata, writer
 from tests.ledger.recovery_run import NO_ENTRY, OK_LAC, RecoveryRun, found
+from tests.support.waiting import eventually
 
 THREE = Quorums(3, 3, 2)
 
@@ -40,7 +41,7 @@ async def test_defect_2614_recovery_reads_fence() -> None:
         for answers in late.values():
             for answer in answers:
                 answer()
-        await until(lambda: bool(results.all))
+        await eventually(lambda: bool(results.all))
         assert reader.last_entry == 0 and results.errors, "not stored, and not said to be"
 
 
@@ -177,7 +178,7 @@ async def test_defect_1579_13693_an_open_writer_sees_re_replication() -> None:
         await live.add(b"entry 0")
         made.bookies[first[0]].down = True
         await live.add(b"entry 1")
-        await until(lambda: len(live.metadata.fragments) == 2)
+        await eventually(lambda: len(live.metadata.fragments) == 2)
         spare = next(
             BookieId(name)
             for name in made.names
@@ -192,7 +193,7 @@ async def test_defect_1579_13693_an_open_writer_sees_re_replication() -> None:
         record, version = await made.ledgers.get(live.ledger_id)
         moved = (Fragment(EntryId(0), (spare, *first[1:])), *record.fragments[1:])
         await made.ledgers.update(replace(record, fragments=moved), version)
-        await until(lambda: live.metadata.fragments[0].ensemble[0] == spare)
+        await eventually(lambda: live.metadata.fragments[0].ensemble[0] == spare)
         for name in first[1:]:
             made.bookies[name].ledgers[live.ledger_id].entries.pop(0)
         assert [one.body for one in await live.read(EntryId(0), 1, 100)] == [b"entry 0"]

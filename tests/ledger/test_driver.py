@@ -22,7 +22,8 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from metadata import paths
 from metadata.ledgers import LedgerState
-from tests.ledger.cluster import LIMITS, Cluster, Results, cluster, fill, until
+from tests.ledger.cluster import LIMITS, Cluster, Results, cluster, fill
+from tests.support.waiting import eventually
 
 THREE = Quorums(3, 3, 2)
 
@@ -89,7 +90,7 @@ async def test_a_failed_bookie_is_replaced_without_an_error() -> None:
         victim = writer.metadata.fragments[0].ensemble[0]
         made.bookies[victim].down = True
         await fill(writer, 3, start=3)
-        await until(lambda: spare in writer.metadata.fragments[-1].ensemble)
+        await eventually(lambda: spare in writer.metadata.fragments[-1].ensemble)
         await fill(writer, 3, start=6)
         await writer.close()
         assert await bodies(made, writer.ledger_id) == [b"entry %d" % n for n in range(9)]
@@ -102,10 +103,10 @@ async def test_with_three_bookies_one_may_die_and_come_back() -> None:
         made.bookies["k3"].down = True
         await made.unregister("k3")
         await fill(writer, 2, start=2)
-        await until(lambda: writer.metadata.fragments[-1].under_replicated)
+        await eventually(lambda: writer.metadata.fragments[-1].under_replicated)
         made.bookies["k3"].down = False
         await made.register("k3", incarnation="2")
-        await until(lambda: not writer.metadata.fragments[-1].under_replicated)
+        await eventually(lambda: not writer.metadata.fragments[-1].under_replicated)
         await fill(writer, 2, start=4)
         record, _ = await made.ledgers.get(writer.ledger_id)
         assert [fragment.under_replicated for fragment in record.fragments] == [True, False]
@@ -121,7 +122,7 @@ async def test_below_the_ack_quorum_adds_wait_and_say_why() -> None:
         await made.unregister("k3")
         results = Results()
         writer.add_nowait(b"entry 1", results)
-        await until(lambda: writer.blocked_reason is not None)
+        await eventually(lambda: writer.blocked_reason is not None)
         assert "k2" in str(writer.blocked_reason) and not results.all
         made.bookies["k2"].down = False
         await made.register("k2", incarnation="2")
@@ -137,7 +138,7 @@ async def test_a_read_only_bookie_is_replaced() -> None:
         made.bookies[victim].add_status = Status.READ_ONLY
         await made.register(victim, read_only=True)
         await fill(writer, 2)
-        await until(lambda: spare in writer.metadata.fragments[-1].ensemble)
+        await eventually(lambda: spare in writer.metadata.fragments[-1].ensemble)
 
 
 async def test_a_slow_bookie_is_replaced_by_bytes() -> None:
@@ -148,7 +149,7 @@ async def test_a_slow_bookie_is_replaced_by_bytes() -> None:
         made.bookies[slow].held = True
         for number in range(30):
             assert await writer.add(b"0123456789") == number
-        await until(lambda: slow not in writer.metadata.fragments[-1].ensemble)
+        await eventually(lambda: slow not in writer.metadata.fragments[-1].ensemble)
 
 
 async def test_a_small_cluster_makes_small_ledgers() -> None:
@@ -188,7 +189,7 @@ async def test_the_writer_learns_of_a_recovery_from_the_record() -> None:
         stopped: list[Exception] = []
         writer.on_stopped = stopped.append
         await made.new_store(2).recover(writer.ledger_id)
-        await until(lambda: bool(stopped))
+        await eventually(lambda: bool(stopped))
         assert isinstance(stopped[0], LedgerFenced)
 
 
@@ -267,7 +268,7 @@ async def test_metadata_out_of_reach_delays_changes_and_not_adds() -> None:
         await fill(writer, 5, start=1)
         assert len(writer.metadata.fragments) == 1
         made.session.resume()  # type: ignore[attr-defined]
-        await until(lambda: spare in writer.metadata.fragments[-1].ensemble)
+        await eventually(lambda: spare in writer.metadata.fragments[-1].ensemble)
         await fill(writer, 1, start=6)
 
 
@@ -292,14 +293,14 @@ async def test_bookies_without_space_are_not_failed_but_tried_again() -> None:
         results = Results()
         writer.add_nowait(b"entry 1", results)
         writer.add_nowait(b"entry 2", results)
-        await until(lambda: len(made.bookies.adds) >= 3 + 12)
+        await eventually(lambda: len(made.bookies.adds) >= 3 + 12)
         assert writer.blocked_reason is None and not results.all
         for name in made.names:
             made.bookies[name].add_status = None
         await results.wait(2)
         assert results.all == [1, 2]
         assert len(writer.metadata.fragments) == 1
-        await until(lambda: len(made.bookies["k1"].ledgers[writer.ledger_id].entries) == 3)
+        await eventually(lambda: len(made.bookies["k1"].ledgers[writer.ledger_id].entries) == 3)
         await writer.close()
 
 
@@ -313,11 +314,11 @@ async def test_a_bookie_that_is_a_little_behind_in_many_ledgers_counts_as_failed
         for writer in writers:
             await writer.add(bytes(1_000))
 
-        await until(lambda: any(writer._core.failed_slots for writer in writers))
+        await eventually(lambda: any(writer._core.failed_slots for writer in writers))
         for writer in writers:
             await writer.close()
         made.bookies["k3"].add_status = None
-        await until(lambda: store.writers.late_bytes.total() == 0)
+        await eventually(lambda: store.writers.late_bytes.total() == 0)
 
 
 @pytest.mark.parametrize("replies_after_close", [False, True])
@@ -333,7 +334,7 @@ async def test_a_close_leaves_no_gap_at_an_overloaded_bookie(replies_after_close
         await writer.close()
         bookie.release()
 
-        await until(lambda: len(bookie.ledger(writer.ledger_id).entries) == 3)
+        await eventually(lambda: len(bookie.ledger(writer.ledger_id).entries) == 3)
 
 
 async def test_a_bookie_without_space_for_too_long_is_replaced() -> None:
@@ -343,6 +344,6 @@ async def test_a_bookie_without_space_for_too_long_is_replaced() -> None:
         spare = outsider(made, writer)
         made.bookies[writer.metadata.fragments[0].ensemble[0]].add_status = Status.OVERLOADED
         await fill(writer, 3)
-        await until(lambda: spare in writer.metadata.fragments[-1].ensemble)
+        await eventually(lambda: spare in writer.metadata.fragments[-1].ensemble)
         await writer.close()
         assert await bodies(made, writer.ledger_id) == [b"entry %d" % n for n in range(3)]

@@ -33,8 +33,8 @@ from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, Buffer
 from metadata.cluster import ClusterKeys
-from tests.ledger.cluster import until
 from tests.ledger.memory_bookies import MemoryBookie
+from tests.support.waiting import eventually
 
 KEY, K1, LEDGER = b"k" * 32, BookieId("k1"), LedgerId(3)
 HERE = Address("127.0.0.1", 7)
@@ -193,9 +193,9 @@ async def test_one_reply_covers_a_range_of_adds_in_order() -> None:
 
     for number in range(4):
         calls.add_nowait(K1, add(number), partial(note, number))
-    await until(lambda: len(bookie.held) == 4)
+    await eventually(lambda: len(bookie.held) == 4)
     bookie.links[0].deliver(encode_add_reply(bookie.held[0][0], Status.OK, 4))
-    await until(lambda: len(answered) == 4)
+    await eventually(lambda: len(answered) == 4)
     assert answered == [0, 1, 2, 3]
     await calls.close()
 
@@ -229,7 +229,7 @@ async def test_silence_is_unknown_after_the_deadline() -> None:
         calls.add(K1, add(1)), calls.read_lac(K1, ReadLacRequest(LEDGER))
     )
     assert status is Status.UNKNOWN and lac == ReadLacReply(Status.UNKNOWN)
-    await until(lambda: bookie.links[0].closed)
+    await eventually(lambda: bookie.links[0].closed)
     await calls.close()
 
 
@@ -287,9 +287,11 @@ async def test_a_lost_link_completes_all_calls_and_is_opened_again() -> None:
     bookie.links[0].lose()
     assert await asyncio.gather(*pending) == [Status.UNKNOWN] * 2
     bookie.mute = False
-    async with asyncio.timeout(5):
-        while await calls.add(K1, add(1)) is not Status.OK:
-            await asyncio.sleep(0)
+
+    async def is_added() -> bool:
+        return await calls.add(K1, add(1)) is Status.OK
+
+    await eventually(is_added, timeout_s=5, pause_s=0)
     assert len(bookie.links) == 2
     await calls.close()
 
@@ -347,7 +349,7 @@ async def test_a_link_lost_in_the_turn_of_its_welcome_is_a_lost_link() -> None:
     bookie = ScriptedBookie()
     calls = client(bookie, FAST)
     first = asyncio.ensure_future(calls.add(K1, add(0)))
-    await until(lambda: bool(bookie.links))
+    await eventually(lambda: bool(bookie.links))
     link = bookie.links[0]
     arrive = link._arrive
 

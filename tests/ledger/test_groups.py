@@ -15,8 +15,9 @@ from ledger.quorum import Quorums
 from ledger.wire import AddRequest, Status
 from magnetar.errors import InvalidFrame, LedgerFenced
 from metadata.levels import ENTRY_GROUPS
-from tests.ledger.cluster import Results, append, cluster, read_all, until
+from tests.ledger.cluster import Results, append, cluster, read_all
 from tests.ledger.test_framed_client import K1, LEDGER, ScriptedBookie, client
+from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number for number in range(10)]
 
@@ -98,7 +99,7 @@ async def test_there_are_no_groups_during_an_upgrade(made, older) -> None:
     else:
         old = replace(made.directory.get("k1"), bookie_id="old", level=ENTRY_GROUPS - 1)
         await made.repository.register(old)
-        await until(lambda: made.directory.get("old"))
+        await eventually(lambda: made.directory.get("old"))
         if older == "stopped bookie":
             await made.unregister("old")
 
@@ -134,7 +135,7 @@ async def test_a_callback_that_fences_the_log_fails_the_later_entries_in_order(m
         log.append(b"x", lambda result, number=number: done(number, result))
         if number == 3:
             await asyncio.sleep(0)
-    await until(lambda: len(got) >= 6)
+    await eventually(lambda: len(got) >= 6)
 
     assert got == [(number, number > 1) for number in range(6)]
 
@@ -177,7 +178,7 @@ async def test_a_callback_that_raises_fences_the_log_and_fails_the_rest_of_its_g
 
     log.append(b"raises", lambda _result: 1 / 0)
     log.append(b"same group", results)
-    await until(lambda: raised)
+    await eventually(lambda: raised)
     loop.set_exception_handler(before)
     log.append(b"next group", results)
     await results.wait(1)

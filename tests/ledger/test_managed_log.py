@@ -30,7 +30,8 @@ from metadata.bookies import BookieRegistration
 from metadata.ledgers import LedgerState
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import TopicRecord
-from tests.ledger.cluster import TOPIC, Results, append, cluster, read_all, until
+from tests.ledger.cluster import TOPIC, Results, append, cluster, read_all
+from tests.support.waiting import eventually
 
 SMALL = LogPolicy(Quorums(3, 3, 2), max_ledger_entries=3)
 
@@ -110,18 +111,18 @@ async def test_a_broker_that_lost_the_topic_does_not_retry_its_recovery(kind, mo
         await append(first if kind == "messages" else getattr(first, kind), b"entry")
         monkeypatch.setattr(LedgerRecords, "write", close_when_told)
         second = asyncio.create_task(made.open_log("b2"))
-        await until(lambda: len(closings) == 1)
+        await eventually(lambda: len(closings) == 1)
         third = asyncio.create_task(made.open_log("b3"))
-        await until(lambda: len(closings) == 2)
+        await eventually(lambda: len(closings) == 2)
 
         closings[0].set()
-        await until(lambda: second.done() or len(closings) > 2)
+        await eventually(lambda: second.done() or len(closings) > 2)
 
         assert len(closings) == 2
         with pytest.raises(LedgerFenced, match="b3"):
             await second
         closings[1].set()
-        await until(third.done)
+        await eventually(third.done)
         assert third.result()[0].owner.epoch == 3
 
 
@@ -174,7 +175,7 @@ async def test_a_lost_roll_cas_leaves_no_ledger_behind() -> None:
         old.append(b"late", results)
         await results.wait(1)
         assert isinstance(results.all[0], LedgerFenced) and fenced
-        await until(lambda: True)
+        await eventually(lambda: True)
         assert [one async for one in made.ledgers.list()] == []
 
 
@@ -210,7 +211,7 @@ async def test_a_ledger_recovered_before_its_first_entry_fences_the_log(monkeypa
 
         async def recover_first(chain, writer, recorded):
             await made.store.recover(writer.ledger_id)  # as repair does when an owner is slow
-            await until(lambda: writer.error)
+            await eventually(lambda: writer.error)
             await adopt(chain, writer, recorded)
 
         monkeypatch.setattr(LedgerChain, "_adopt", recover_first)
@@ -228,7 +229,7 @@ async def test_an_empty_ledger_is_dropped_at_takeover() -> None:
         for name in made.names:
             made.bookies[name].held = True
         old.append(b"never stored", Results())
-        await until(lambda: len(old.record.ledgers) == 1)
+        await eventually(lambda: len(old.record.ledgers) == 1)
         empty = old.record.ledgers[0].ledger_id
         for name in made.names:
             made.bookies[name].held = False
@@ -248,12 +249,12 @@ async def test_an_unsettled_entry_seen_by_the_new_owner_is_kept() -> None:
             made.bookies[name].held = True
         results = Results()
         old.append(b"entry 1", results)
-        await until(lambda: sum(r.entry_id == 1 for _, r in made.bookies.adds) == 3)
+        await eventually(lambda: sum(r.entry_id == 1 for _, r in made.bookies.adds) == 3)
         for name in ("k1", "k2"):
             made.bookies[name].held = False
         new, _ = await made.open_log("b2", seed=2)
         assert await read_all(new) == numbered(2)
-        await until(lambda: bool(results.errors))
+        await eventually(lambda: bool(results.errors))
         assert isinstance(results.all[0], LedgerFenced), "unknown to its sender, not failed"
 
 
@@ -278,7 +279,7 @@ async def test_without_bookies_appends_wait_and_say_why() -> None:
         log, _ = await made.open_log()
         results = Results()
         log.append(b"a", results)
-        await until(lambda: log.blocked_reason is not None)
+        await eventually(lambda: log.blocked_reason is not None)
         assert "2 needed (policy ack_quorum), 1 available" in str(log.blocked_reason)
         made.bookies.bookies.update(type(made.bookies)("k2").bookies)
         await made.register("k2")
@@ -294,7 +295,7 @@ async def test_a_ledger_smaller_than_wanted_is_rolled_when_bookies_come() -> Non
         made.bookies.bookies.update(type(made.bookies)("k3").bookies)
         await made.register("k3")
         await append(log, b"b")
-        await until(lambda: len(log.record.ledgers) == 2)
+        await eventually(lambda: len(log.record.ledgers) == 2)
         record, _ = await made.ledgers.get(log.record.ledgers[-1].ledger_id)
         assert record.ensemble_size == 3
 
@@ -318,7 +319,7 @@ async def test_a_bookie_that_comes_while_a_ledger_is_opened_causes_a_rollover(
         monkeypatch.setattr(LedgerStore, "create", create_then_register)
         await (append(log, b"a") if first_write == "message" else log.state.compact([b"a"]))
 
-        await until(lambda: writers[0].metadata.state is LedgerState.CLOSED)
+        await eventually(lambda: writers[0].metadata.state is LedgerState.CLOSED)
         await append(log, b"b")
         assert [one.metadata.write_quorum for one in writers] == [2, 3]
         assert (writers[0].metadata.last_entry, fenced) == (0, [])
@@ -353,8 +354,11 @@ async def test_a_read_that_meets_a_trim_goes_on_behind_it() -> None:
         async def slow_open(ledger_id: LedgerId) -> ReadHandle:
             if ledger_id == gone:
                 opened.set()
-                while await made.ledgers.exists(ledger_id):
-                    await asyncio.sleep(0)
+
+                async def is_deleted() -> bool:
+                    return not await made.ledgers.exists(ledger_id)
+
+                await eventually(is_deleted, pause_s=0)
             return await open_ledger(ledger_id)
 
         log._ledgers.open = slow_open  # type: ignore[method-assign]
@@ -398,7 +402,7 @@ async def test_rolling_by_bytes_and_on_request() -> None:
         await append(log, b"0123456789")
         await append(log, b"0123456789")
         await append(log, b"0123456789")
-        await until(lambda: len(log.record.ledgers) == 2)
+        await eventually(lambda: len(log.record.ledgers) == 2)
         await log.roll()
         await log.roll()
         assert [info.entries for info in log.record.ledgers] == [2, 1]
@@ -471,7 +475,7 @@ async def test_an_expired_session_fences_the_log() -> None:
         await append(log, b"a")
         made.session.suspend()  # type: ignore[attr-defined]
         rolled = asyncio.ensure_future(log.roll())
-        await until(lambda: made.session.silence_s() >= 0)
+        await eventually(lambda: made.session.silence_s() >= 0)
         made.session.expire()  # type: ignore[attr-defined]
         await asyncio.gather(rolled, return_exceptions=True)
         assert fenced or log.record.ledgers[-1].entries == 1
@@ -565,7 +569,7 @@ async def test_giving_up_from_within_a_callback_completes_every_append_once() ->
 
         for number in range(4):
             log.append(b"late", give_up(number))
-        await until(lambda: len(notified) == 4)
+        await eventually(lambda: len(notified) == 4)
 
         assert notified == [0, 1, 2, 3]
 
@@ -580,7 +584,7 @@ async def test_a_full_cluster_lets_a_consumed_ledger_go_and_then_takes_what_wait
             await made.register(name, incarnation="full", read_only=True)
         waiting = Results()
         log.append(b"waits", waiting)
-        await until(lambda: log.blocked_reason is not None)
+        await eventually(lambda: log.blocked_reason is not None)
         assert "k1 is read-only: it is full" in str(log.blocked_reason)
         async with asyncio.timeout(5):
             await log.roll()
@@ -607,7 +611,7 @@ async def test_state_is_written_to_bookies_that_are_full_for_messages() -> None:
                     takes_state=True,
                 )
             )
-        await until(lambda: not made.directory.writable())
+        await eventually(lambda: not made.directory.writable())
         await made.create_topic()
         log, _ = await made.open_log()
         acknowledged, published = Results(), Results()
@@ -616,7 +620,7 @@ async def test_state_is_written_to_bookies_that_are_full_for_messages() -> None:
         await acknowledged.wait(1)
         assert not acknowledged.errors
         assert not published.all
-        await until(lambda: log.blocked_reason is not None)
+        await eventually(lambda: log.blocked_reason is not None)
         assert "3 bytes are free" in str(log.blocked_reason)
         assert {request.state for _, request in made.bookies.adds} == {True}
 
@@ -629,7 +633,7 @@ async def test_a_ledger_keeps_its_size_while_its_end_is_being_recorded() -> None
         before = log.size_bytes
         async with log._owned._lock:
             closing = asyncio.create_task(log.close())
-            await until(lambda: log._chain.writer is None)
+            await eventually(lambda: log._chain.writer is None)
             meanwhile = log.size_bytes
         await closing
         assert meanwhile == before > 0

@@ -20,7 +20,7 @@ from ledger.offload.waiting import (
 )
 from magnetar.errors import EntryUnknown
 from magnetar.runtime.clock import SystemClock
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 BUDGET = 8
 
@@ -165,7 +165,7 @@ async def test_cold_reads_all_finish_even_if_the_cache_keeps_nothing(store):
     reads, woken = ColdReads(SystemClock()), [*range(3 * MAX_COLD_READS)]
     left = {*woken}
     for _ in range(3 * len(left)):  # an attempt for each of the two values, and one to finish
-        await until(lambda: bool(woken))
+        await eventually(lambda: bool(woken))
         key = woken.pop(0)
         with suppress(StillLoading), reads.attempt(key, partial(woken.append, key)):
             for part in ("index", "block"):

@@ -8,8 +8,9 @@ import pytest
 
 from ledger.placement import Candidate, Placement
 from ledger.quorum import Quorums
-from tests.ledger.cluster import cluster, fill, until
+from tests.ledger.cluster import cluster, fill
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(
@@ -77,7 +78,7 @@ async def test_repair_chooses_the_spare_with_space_in_the_region_that_lost_a_cop
             ("e", "/west/2", 9000),
         ):
             await world.repository.update(replace(registered[name], rack=rack, free_bytes=free))
-        await until(lambda: world.directory.get("e") is not None)
+        await eventually(lambda: world.directory.get("e") is not None)
         parts = await repair_parts(world)
         await take_down(world, parts, "b")
 

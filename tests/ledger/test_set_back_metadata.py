@@ -14,8 +14,9 @@ from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
-from tests.ledger.cluster import Cluster, cluster, fill, until
+from tests.ledger.cluster import Cluster, cluster, fill
 from tests.ledger.memory_bookies import MemoryBookie
+from tests.support.waiting import eventually
 
 THREE = Quorums(3, 3, 2)
 
@@ -62,7 +63,7 @@ async def test_R8_entries_in_forgotten_ensembles_are_recovered(silent: str) -> N
         for name in first[:2]:
             made.bookies[name].down = True
         await fill(writer, 5, start=5)
-        await until(lambda: not set(first[:2]) & set(writer.metadata.fragments[-1].ensemble))
+        await eventually(lambda: not set(first[:2]) & set(writer.metadata.fragments[-1].ensemble))
         await fill(writer, 5, start=10)
         writer.abandon("its broker is stopped")
         await set_back(made, path, backup)

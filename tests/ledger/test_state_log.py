@@ -9,7 +9,8 @@ import pytest
 
 from ledger.state_snapshot import Snapshot, decode_snapshot, encode_snapshot
 from magnetar.errors import CorruptRecord, LedgerClosed, LedgerFenced
-from tests.ledger.cluster import TOPIC, Cluster, Results, cluster, until
+from tests.ledger.cluster import TOPIC, Cluster, Results, cluster
+from tests.support.waiting import eventually
 
 
 async def state_of(made: Cluster, broker: str = "next") -> list[bytes]:
@@ -114,7 +115,7 @@ async def test_closing_does_not_wait_for_ever_for_a_snapshot_without_bookies(
         log, _ = await made.open_log()
         made.bookies["k1"].held = made.bookies["k2"].held = True
         compacting = asyncio.ensure_future(log.state.compact([b"snapshot"]))
-        await until(lambda: len(made.bookies.adds) == 3)
+        await eventually(lambda: len(made.bookies.adds) == 3)
         async with asyncio.timeout(5):
             await log.close()
             with pytest.raises(LedgerClosed):
@@ -128,11 +129,11 @@ async def test_a_fence_ends_a_snapshot_that_waits_for_bookies() -> None:
         log, _ = await made.open_log()
         made.bookies["k1"].held = made.bookies["k2"].held = True
         compacting = asyncio.ensure_future(log.state.compact([b"snapshot"]))
-        await until(lambda: len(made.bookies.adds) == 3)
+        await eventually(lambda: len(made.bookies.adds) == 3)
         log.state.fence(LedgerFenced("another owner"))
         with pytest.raises(LedgerFenced):
             await compacting
-        await until(lambda: log.state._chain._task is None)
+        await eventually(lambda: log.state._chain._task is None)
 
 
 @pytest.mark.parametrize("later", [0, 31, 32, 33, 400])

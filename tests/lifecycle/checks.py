@@ -18,8 +18,8 @@ from tests.lifecycle.verdict import (
     MANUAL,
     REFUSAL,
     Violation,
-    eventually,
     listed,
+    repeat_check,
     require,
 )
 from tests.lifecycle.world import NAMESPACE, World, full, number_of, path
@@ -34,18 +34,18 @@ async def check_all(world: World) -> None:
 
 
 async def check_topic(world: World, topic: Topic) -> None:
-    await eventually(partial(_check_settings, world, topic))
+    await repeat_check(partial(_check_settings, world, topic))
     for subscription in topic.subscriptions.values():
-        await eventually(partial(check_backlog, world, subscription))
+        await repeat_check(partial(check_backlog, world, subscription))
 
 
 async def check_standby(world: World) -> None:
     """Wait until the standby has all owed messages and replication is idle in both directions."""
     for subscription in world.model.subscriptions:
-        await eventually(partial(check_backlog, world, subscription, world.standby))
+        await repeat_check(partial(check_backlog, world, subscription, world.standby))
     for topic in world.model.topics.values():
         for site in world.sites:
-            await eventually(partial(_check_links, site, topic))
+            await repeat_check(partial(_check_links, site, topic))
 
 
 async def check_backlog(world: World, subscription: Subscription, site: Site | None = None) -> None:

@@ -61,7 +61,15 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
     with tempfile.TemporaryDirectory(prefix=f"mutant-{mutant.name}-") as folder:
         scratch = Path(folder)
         copy_tree(scratch)
-        for name in ("tests/lifecycle", "tests/bookie", "tests/broker", "tests/client"):
+        for name in (
+            "tests/lifecycle",
+            "tests/bookie",
+            "tests/broker",
+            "tests/client",
+            "tests/metadata",
+            "tests/support",
+            "demo",
+        ):
             shutil.copytree(ROOT / name, scratch / name, dirs_exist_ok=True)
         shutil.copy(ROOT / "tests/memory_objects.py", scratch / "tests")
         if problem := plant(mutant, scratch):

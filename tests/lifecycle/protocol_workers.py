@@ -10,7 +10,7 @@ from pika.adapters.asyncio_connection import AsyncioConnection
 
 from magnetar.runtime.network import Address
 from tests.lifecycle.sites import ROOT_TOKEN
-from tests.lifecycle.verdict import until
+from tests.lifecycle.verdict import require_eventually
 
 PASSWORD = f"token:{ROOT_TOKEN}"
 
@@ -51,7 +51,7 @@ class QueueWorker:
                 )
             return self.is_consuming
 
-        await until(is_consuming, f"pika consumes {self._queue}")
+        await require_eventually(is_consuming, f"pika consumes {self._queue}")
 
     def _consume(self, channel) -> None:
         def delivered(_channel, method, _properties, body: bytes) -> None:
@@ -76,7 +76,7 @@ class QueueWorker:
         if (connection := self._connection) is not None:
             if not (connection.is_closing or connection.is_closed):
                 connection.close()
-            await until(lambda: connection.is_closed, "pika has closed its connection")
+            await require_eventually(lambda: connection.is_closed, "pika has closed its connection")
 
 
 class Display:
@@ -106,7 +106,7 @@ class Display:
             options = {"clean_start": False, "properties": properties}
         self._client.connect_async(address.host, address.port, **options)
         self._client.loop_start()
-        await until(lambda: self._is_subscribed, "paho has subscribed")
+        await require_eventually(lambda: self._is_subscribed, "paho has subscribed")
 
     def _connected(self, client: paho.Client, *_) -> None:
         if not self._is_subscribed:  # later, the session must have the subscription

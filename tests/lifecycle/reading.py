@@ -20,8 +20,8 @@ from tests.lifecycle.verdict import (
     TWICE,
     Violation,
     attempts,
-    eventually,
     listed,
+    repeat_check,
     require,
 )
 from tests.lifecycle.world import INDEXER, World, full, number_of
@@ -33,7 +33,7 @@ async def check_readable(world: World) -> None:
         await site.maintain()
     for site in world.current_sites:
         for topic in world.model.topics.values():
-            await eventually(partial(check_topic_at, world, topic, site))
+            await repeat_check(partial(check_topic_at, world, topic, site))
     for log in world.model.logs.values():
         await check_log(world, log)
     await check_followers(world, world.followers)
@@ -87,7 +87,7 @@ async def check_log(world: World, log: Log) -> None:
             await site.maintain(full(log))
             await check_log_at(world, log, site, with_gone=True)
 
-        await eventually(check)
+        await repeat_check(check)
 
 
 async def check_log_at(world: World, log: Log, site: Site, *, with_gone: bool = False) -> None:
@@ -135,7 +135,7 @@ def _check_values(log: Log, site: Site, messages: list[Message]) -> None:
 async def check_followers(world: World, followers: Iterable[Follower]) -> None:
     for follower in [*followers]:
         if follower.site in world.current_sites:
-            await eventually(partial(_check_follower, world, follower))
+            await repeat_check(partial(_check_follower, world, follower))
         if follower.error is not None:
             require(follower.may_fail, MANUAL, f"{follower} has ended with {follower.error!r}")
             world.note(f"{follower} has ended with {type(follower.error).__name__}")

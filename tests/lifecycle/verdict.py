@@ -45,7 +45,7 @@ async def attempts() -> AsyncIterator[int]:
         attempt += 1
 
 
-async def eventually(check: Callable[[], Awaitable[object]]) -> None:
+async def repeat_check(check: Callable[[], Awaitable[object]]) -> None:
     """Repeat `check` until it raises no Violation. After the last attempt, raise that Violation."""
     async for _ in attempts():
         try:
@@ -57,7 +57,7 @@ async def eventually(check: Callable[[], Awaitable[object]]) -> None:
     raise last
 
 
-async def until(holds: Callable[[], object], what: str) -> None:
+async def require_eventually(holds: Callable[[], object], what: str) -> None:
     """Wait until the function, plain or asynchronous, returns something true."""
 
     async def check() -> None:
@@ -68,7 +68,7 @@ async def until(holds: Callable[[], object], what: str) -> None:
             f"timed out waiting until {what}",
         )
 
-    await eventually(check)
+    await repeat_check(check)
 
 
 def listed(numbers: Iterable[int] | Iterable[str]) -> str:

@@ -28,7 +28,7 @@ from tests.lifecycle.model import (
 )
 from tests.lifecycle.protocol_workers import Display, QueueWorker
 from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, MovableClock, Site, client_options
-from tests.lifecycle.verdict import MANUAL, Violation, attempts, listed, require, until
+from tests.lifecycle.verdict import MANUAL, Violation, attempts, listed, require, require_eventually
 from tests.lifecycle.workers import Handler, Puller, Stream, Worker, WorkerClient, close_ended
 
 NAMESPACE = "public/shop"
@@ -377,7 +377,7 @@ class World:
                     await self.process(worker)  # it drops a deleted topic when it receives
                 return worker.is_connected
 
-            await until(is_back, f"{worker} is connected again, or has an error")
+            await require_eventually(is_back, f"{worker} is connected again, or has an error")
 
     async def process(self, worker: Worker) -> None:
         await worker.fetch()
@@ -418,7 +418,7 @@ class World:
                     return worker.has_ended or worker.has_no_topics
                 return True
 
-            await until(has_error, f"{worker} gets an error")
+            await require_eventually(has_error, f"{worker} gets an error")
             await self.abandon(worker)
 
     async def abandon(self, worker: Worker) -> None:

@@ -13,7 +13,7 @@ from demo.ports import LOOPBACK, free_port
 from magnetar import Client, Message
 from magnetar.runtime.network import Address
 from tests.broker.machine import Machine, machine
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 TOPIC = "orders"
 PARTITIONS = 3

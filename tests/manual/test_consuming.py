@@ -8,7 +8,6 @@ import pytest
 
 from broker.topic.dispatch.sticky_slots import slot_of
 from magnetar import Client, ConsumerType, InitialPosition
-from tests.broker.peers.sites import eventually
 from tests.manual.conftest import (
     TOPIC,
     WAIT_MS,
@@ -20,6 +19,7 @@ from tests.manual.conftest import (
     receive,
     until_backlog,
 )
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("kind", ConsumerType)

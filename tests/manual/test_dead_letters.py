@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy
-from tests.broker.peers.sites import eventually
 from tests.manual.conftest import (
     TOPIC,
     Server,
@@ -16,6 +15,7 @@ from tests.manual.conftest import (
     stored,
     until_backlog,
 )
+from tests.support.waiting import eventually
 
 DEAD = "public/failures/dead"
 

@@ -8,7 +8,6 @@ import pytest
 
 from magnetar import Client, ProducerAccessMode, ScheduleOutcome
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError, ProducerBusy
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC as REPLICATED
 from tests.broker.topic.replication.clusters import clusters
 from tests.manual.conftest import (
@@ -23,6 +22,7 @@ from tests.manual.conftest import (
     stored,
     until_backlog,
 )
+from tests.support.waiting import eventually
 
 
 async def test_messages_on_their_way_are_stored_once_and_in_the_order_of_their_key(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from random import Random
 
 import pytest
@@ -16,6 +15,7 @@ from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.cluster import ClusterKeys, ClusterRecord, initialize_cluster, read_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.key_rotation import following_keys, rotate_key
+from tests.support.waiting import eventually
 
 FIRST, SECOND = b"1" * 32, b"2" * 32
 
@@ -47,8 +47,7 @@ async def test_processes_accept_each_other_throughout_and_one_that_lags_stops_th
         assert (await read_cluster(store)).cluster_key == old.cluster_key
         async with following_keys(store, b, "broker b", clock):
             await rotate_key(store, SECOND, clock, 60)
-            while not a.accepted == b.accepted == (SECOND,):
-                await asyncio.sleep(0.001)
+            await eventually(lambda: a.accepted == b.accepted == (SECOND,))
 
     assert all(agreed)
     assert await store.children(paths.KEY_CONFIRMATIONS) == []

@@ -13,6 +13,7 @@ from magnetar.admin.acl_values import Acl
 from metadata.brokers import AMQP, ROCKETMQ
 from tests.broker.protocols.pulsar.cluster import Cluster
 from tests.ports.drivers import DRIVERS, Driver, Login, Poll, Refused
+from tests.support.waiting import eventually_blocking
 
 TOPIC, GROUP = "orders", "billing"
 OTHER_TOPIC, OTHER_GROUP = "salaries", "payroll"
@@ -140,10 +141,7 @@ class Case:
     # --- expectations
 
     def until(self, condition: Callable[[], object], what: str) -> None:
-        deadline_s = time.monotonic() + self._patience_s
-        while not condition():
-            assert time.monotonic() < deadline_s, f"it did not happen that {what}"
-            time.sleep(0.02)
+        eventually_blocking(condition, what=what, timeout_s=self._patience_s, pause_s=0.02)
 
     def soon_allowed(self, action: Callable[[], object]) -> None:
         """Repeat an action until the brokers have seen the change that allows it."""

@@ -32,6 +32,7 @@ from tests.broker.protocols.pulsar import raw as raw_pulsar
 from tests.broker.protocols.pulsar.cluster import EARLIEST, SILENT, WAIT_MS, Cluster
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.broker.protocols.rocketmq.test_access_keys import signature
+from tests.support.waiting import WaitTimeout, eventually_blocking
 
 WAIT_S = WAIT_MS // 1000
 POLL_MS = 100
@@ -143,12 +144,13 @@ class Driver(ABC):
         return {}
 
 
-def _until(condition: Callable[[], object]) -> None:
+def _await_response(condition: Callable[[], object]) -> None:
     """Call a condition, which must wait a little itself, until it is true."""
-    deadline_s = time.monotonic() + WAIT_S
-    while not condition():
-        if time.monotonic() > deadline_s:
-            raise TimeoutError("the broker did not respond")
+    try:
+        eventually_blocking(condition, timeout_s=WAIT_S, pause_s=0)
+    except WaitTimeout as timeout:
+        # An AssertionError would count as proof of an exception to a rule.
+        raise TimeoutError("the broker did not respond") from timeout
 
 
 class Sdk(Driver):
@@ -337,7 +339,7 @@ class Pulsar(Driver):
         producer, results = self._by_topic[topic], []
         producer.send_async(payload, lambda result, _id: results.append(result))
         # The library hides why it cannot connect again, and keeps trying.
-        _until(lambda: time.sleep(0.005) or results or not producer.is_connected())
+        _await_response(lambda: time.sleep(0.005) or results or not producer.is_connected())
         if results != [pulsar.Result.Ok]:
             raise Refused(results or "disconnected")
 
@@ -476,7 +478,7 @@ class Kafka(Driver):
                 self._raise_refused_topic(producer, topic)
             return bool(results)
 
-        _until(is_reported)
+        _await_response(is_reported)
         if results[0]:
             raise kafka.KafkaException(results[0])
 
@@ -511,7 +513,7 @@ class Kafka(Driver):
             self._raise_refused_topic(consumer, topic)
             return bool(consumer.memberid()) and self._has_two_members(group)
 
-        _until(is_member)
+        _await_response(is_member)
         consumer.commit(offsets=[kafka.TopicPartition(topic, 0, 0)], asynchronous=False)
         return lambda: [early.pop(0) for _ in [*early]] or poll()
 
@@ -647,7 +649,7 @@ class _MqttConnection:
 
     def confirm(self) -> None:
         """Wait for the response to the last request. Raises Refused."""
-        _until(lambda: self.run() or self._codes)
+        _await_response(lambda: self.run() or self._codes)
         if (code := self._codes.pop()).is_failure:
             self._refuse(code)
 

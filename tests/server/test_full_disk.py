@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import urllib.request
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ from magnetar.errors import ConnectionFailed, OperationTimeout
 from tests.client.waiting import set_operation_timeout
 from tests.server.small_disk import small_disk
 from tests.server.standalone import Standalone
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 
@@ -66,9 +66,7 @@ async def test_one_moment_without_any_space_leaves_nothing_behind(tmp_path: Path
                     ready_text(standalone)
                 (disk / "other").unlink()
                 set_operation_timeout(client, 30)
-                async with asyncio.timeout(60):
-                    while not is_ready(standalone):
-                        await asyncio.sleep(0.1)
+                await eventually(lambda: is_ready(standalone), timeout_s=60, pause_s=0.1)
                 for topic in ("t", "new"):
                     async with await client.create_producer(topic) as producer:
                         await producer.send(b"after")

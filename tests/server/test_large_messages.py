@@ -12,7 +12,7 @@ import pytest
 from demo.cluster import ProcessCluster, magnetar
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from tenants.policies import KIB, MAX_MESSAGE_SIZE_BYTES
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
 WAIT_MS = 60_000
@@ -51,7 +51,7 @@ async def test_they_survive_recovery_repair_compaction_a_delay_and_dead_letterin
             async def is_compacted() -> bool:
                 return await read(client, "t", 1, read_compacted=True) != [b"old"]
 
-            await eventually(is_compacted)
+            await eventually(is_compacted, timeout_s=90)
             assert await read(client, "t", 3, read_compacted=True) == [LARGE] * 3
 
             consumer = await client.subscribe(

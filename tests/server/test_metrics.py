@@ -9,8 +9,8 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.broker.peers.sites import eventually
 from tests.server.observed import standalone
+from tests.support.waiting import eventually
 
 
 async def scrape(http: aiohttp.ClientSession) -> dict[str, dict[str, float]]:

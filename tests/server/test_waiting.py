@@ -14,7 +14,7 @@ from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from server import parts, waiting
 from server.security import Security
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 ANY_PORT = Address("127.0.0.1", 0)
 
@@ -64,7 +64,7 @@ async def get(address, path):
 async def test_a_server_says_why_it_waits_and_then_serves(metadata, server, http):
     await initialize_cluster(metadata.store.open_session(), random_bytes=bytes, clock=SystemClock())
     starting = asyncio.ensure_future(server.__aenter__())
-    await until(lambda: metadata.attempts > 1 or starting.done())
+    await eventually(lambda: metadata.attempts > 1 or starting.done())
 
     assert await get(http, "/healthz") == (200, "ok\n")
     assert await get(http, "/readyz") == (
@@ -81,7 +81,7 @@ async def test_a_server_says_why_it_waits_and_then_serves(metadata, server, http
 
 async def test_a_server_that_is_stopped_while_it_waits_closes_its_port(metadata, server, http):
     starting = asyncio.ensure_future(server.__aenter__())
-    await until(lambda: metadata.attempts > 1 or starting.done())
+    await eventually(lambda: metadata.attempts > 1 or starting.done())
 
     starting.cancel()
 

@@ -13,7 +13,8 @@ import pytest
 from demo.cluster import ProcessCluster
 from magnetar.sync import Client
 from serverlib.loop_turns import STALLING_S, LoopTurns
-from tests.deploy.clients import wait_until
+from tests.deploy.clients import TIMEOUT_S
+from tests.support.waiting import eventually_blocking
 
 
 def test_a_process_stalls_while_its_long_turns_of_a_minute_add_up():
@@ -47,7 +48,9 @@ def test_paused_servers_report_it_in_their_metrics_and_to_doctor(tmp_path):
         def codes() -> list[str]:
             return [finding.code for finding in client.admin.diagnose()]
 
-        wait_until(lambda: codes().count("server_stalling") == 2)
+        eventually_blocking(
+            lambda: codes().count("server_stalling") == 2, timeout_s=TIMEOUT_S, pause_s=0.5
+        )
         for port in cluster.admin_ports.values():
             with urlopen(f"http://127.0.0.1:{port}/metrics") as page:
                 found = re.search(r"\n\w+_longest_turn_seconds (.+)", page.read().decode())

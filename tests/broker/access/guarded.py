@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 from typing import Any
 
@@ -15,6 +14,7 @@ from broker.settings import AccessSettings, AuthenticationLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.enums import AccessControlMode
 from magnetar.tokens import Key
+from tests.support.waiting import eventually
 
 SECRET = "a secret of thirty-two bytes or more"
 KEY = Key("HS256", SECRET.encode())
@@ -56,6 +56,4 @@ async def get(node: BrokerNode, path: str, authorization: str = "") -> tuple[int
 async def until_allowed(node, role: str, operation: str, topic: str) -> None:
     """Wait until a broker has seen a new permission."""
     caller, resource = Principal("peer", role), Resource.named(topic=topic)
-    async with asyncio.timeout(30):
-        while not await node.broker.access.allows(caller, operation, resource):
-            await asyncio.sleep(0.01)
+    await eventually(lambda: node.broker.access.allows(caller, operation, resource))

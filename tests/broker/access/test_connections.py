@@ -31,6 +31,7 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 PASSWORD = "a long password"
 ALICE = "tenant:shop/alice"
@@ -188,15 +189,9 @@ async def it(made):
             client(near, "root") as root,
             client(near, "boss") as boss,
         ):
-            await until(lambda: len(near.broker.directory.all()) == 2)
-            await until(lambda: not far.broker.connections.all())
+            await eventually(lambda: len(near.broker.directory.all()) == 2)
+            await eventually(lambda: not far.broker.connections.all())
             yield SimpleNamespace(far=far, near=near, root=root.admin, boss=boss.admin)
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 async def listed(admin, **filters):
@@ -254,7 +249,7 @@ async def test_the_sdk_is_one_connection_and_returns_after_a_close(it):
         await producer.send(b"2")
         [again] = await listed(it.root)
         assert again.id != one.id
-    await until(lambda: not it.far.broker.connections.all())
+    await eventually(lambda: not it.far.broker.connections.all())
 
 
 async def test_a_relayed_stream_is_listed_once_and_closed_at_its_relay(it):
@@ -276,7 +271,7 @@ async def test_deleting_a_user_ends_its_idle_connection_at_another_broker(it, pr
         await it.boss.users.delete("alice", tenant="shop")
 
         await connected.ending()
-        await until(lambda: not it.far.broker.connections.all())
+        await eventually(lambda: not it.far.broker.connections.all())
 
 
 async def test_a_puller_that_stops_leaves_the_register(it, monkeypatch):
@@ -284,7 +279,7 @@ async def test_a_puller_that_stops_leaves_the_register(it, monkeypatch):
     async with client(it.far, "boss") as sdk:
         await (await sdk.create_puller(ORDERS, "s")).pull(1, 1)
 
-        await until(lambda: not it.far.broker.connections.all())
+        await eventually(lambda: not it.far.broker.connections.all())
 
 
 async def test_deleting_a_user_ends_a_connection_of_the_sdk_without_streams(it, monkeypatch):
@@ -299,7 +294,7 @@ async def test_deleting_a_user_ends_a_connection_of_the_sdk_without_streams(it, 
 
         await it.boss.users.delete("alice", tenant="shop")
 
-        await until(lambda: not it.far.broker.connections.all())
+        await eventually(lambda: not it.far.broker.connections.all())
 
 
 async def test_a_tenant_neither_sees_nor_ends_what_a_connection_does_in_another(it):
@@ -333,7 +328,7 @@ async def test_a_tenant_neither_sees_nor_ends_what_a_connection_does_in_another(
 
 async def limit_shop(it, connections: int) -> None:
     await it.root.tenants.set_limits("shop", {"max_connections": connections})
-    await until(lambda: it.far.broker.tenant_limits.of("shop").max_connections == connections)
+    await eventually(lambda: it.far.broker.tenant_limits.of("shop").max_connections == connections)
 
 
 async def test_a_tenants_limit_counts_all_protocols(it, caplog, monkeypatch):
@@ -354,7 +349,7 @@ async def test_a_tenants_limit_counts_all_protocols(it, caplog, monkeypatch):
             with pytest.raises(ConnectionFailed, match="max_connections of tenant shop"):
                 await sdk.create_producer(ORDERS)
             await sdk.create_producer(SECRETS)
-    await until(lambda: not it.far.broker.connections.all())
+    await eventually(lambda: not it.far.broker.connections.all())
     async with by_amqp(it.far):
         pass
 

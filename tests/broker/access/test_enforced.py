@@ -25,6 +25,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, access, client, prepare
 from tests.broker.machine import Machine
+from tests.support.waiting import eventually
 
 
 async def test_a_producer_may_not_consume_and_learns_what_it_lacks(
@@ -256,8 +257,7 @@ async def test_a_grant_that_left_the_cache_is_still_watched(
         await prepare(node)
         async with client(node, "root") as root, client(node, "boss") as boss:
             consumer = await boss.subscribe(ORDERS, "s")
-            while node.broker.parts.reauthorizer._new:
-                await asyncio.sleep(0.01)
+            await eventually(lambda: not node.broker.parts.reauthorizer._new)
             with pytest.raises(Unauthorized):
                 await boss.admin.tenants.get("other")
             await root.admin.permissions.revoke("boss", tenant="shop")

@@ -7,7 +7,7 @@ import pytest
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import Unauthorized
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, client, prepare
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 
 async def pages_of(searcher) -> list:

@@ -25,6 +25,7 @@ from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, QUICK, TENANTS, WAIT_MS, access, bearer, client, get
 from tests.broker.machine import Machine
 from tests.broker.tls_clients import topic_of
+from tests.support.waiting import eventually
 
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
@@ -125,8 +126,9 @@ async def test_a_stream_without_credentials_stays_open_and_listed(made: Machine)
     logged = access(AccessControlMode.LOG, limits=QUICK)
     async with made.broker("b1", access=logged) as node, client(node) as nobody:
         producer = await nobody.create_producer("orders")
-        while max(one.count for one in node.broker.access.refusals.latest()) < 5:
-            await asyncio.sleep(0.01)
+        await eventually(
+            lambda: max(one.count for one in node.broker.access.refusals.latest()) >= 5
+        )
         await producer.send(b"1")
 
 

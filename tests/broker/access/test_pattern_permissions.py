@@ -17,9 +17,9 @@ from tenants.administration import TenantAdministration
 from tenants.pattern_permissions import MAX_PERMISSIONS, PatternAdministration, matches, merged
 from tenants.shared_settings import SharedSettings
 from tests.broker.access.guarded import QUICK, access, bearer, client, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed
 from tests.broker.protocols.amqp.test_access import as_role
+from tests.support.waiting import eventually
 
 SALES = "shop/sales"
 CLERK = PatternPermission("clerk", "^bills", "^amq.default$", "^bills")

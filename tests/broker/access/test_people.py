@@ -25,7 +25,7 @@ from magnetar.errors import InvalidArgument, ResourceNotFound, Unauthorized
 from magnetar.mqtt_filters import filter_grant_topic
 from magnetar.runtime.network import Address
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 extended = pytest.mark.extended
 SALES = "shop/sales"

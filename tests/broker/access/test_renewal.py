@@ -29,6 +29,7 @@ from tests.broker.access.guarded import KEY, WAIT_MS, access, bearer, client
 from tests.broker.tls_clients import client as tls_client
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 LONG = BrokerLimits(exclusive_return_s=600)
@@ -37,12 +38,6 @@ _numbers = count()
 
 def token(role="app", **claims):
     return KEY.sign({"sub": role, "jti": str(next(_numbers)), **claims})
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def admitted(*nodes, role="app"):
@@ -67,7 +62,7 @@ class Cluster(SimpleNamespace):
     async def renew(self):
         """Replace the token, and revoke the old one once every stream has the new one."""
         old, self.token = self.token, token()
-        await until(
+        await eventually(
             lambda: all(
                 one.principal.current.token_id == token_id(self.token)
                 for one in admitted(*self.nodes)
@@ -82,7 +77,7 @@ class Cluster(SimpleNamespace):
         """End the streams, as when their token expires without a renewal."""
         streams, old, self.token = admitted(self.owner), self.token, new or token()
         await self.root.admin.access.revoke_token(token_id(old))
-        await until(lambda: all(one.session.closed for one in streams))
+        await eventually(lambda: all(one.session.closed for one in streams))
 
 
 @pytest.fixture
@@ -150,7 +145,7 @@ async def test_a_redrive_goes_on_with_its_new_token(start, relayed, monkeypatch)
     await (await it.root.create_producer(it.topic)).send(b"1")
     await it.root.admin.topics.create("target")
     redriving = asyncio.ensure_future(it.app.redrive(it.topic, to="target"))
-    await until(lambda: admitted(it.owner))
+    await eventually(lambda: admitted(it.owner))
     (first,) = admitted(it.owner)
     await it.renew()
     assert not first.session.closed
@@ -171,13 +166,13 @@ async def test_a_certificate_is_renewed_on_open_streams(made, tmp_path, monkeypa
         (first,) = admitted(node, role="root")
         old = first.principal.credentials
         authority.issue("root")
-        await until(lambda: first.principal.current.credentials != old)
+        await eventually(lambda: first.principal.current.credentials != old)
         await app.subscribe("t", "s")
         await producer.send(b"1")
         assert not first.session.closed
         assert old not in [one.principal.current.credentials for one in admitted(node, role="root")]
         await producer.close()
-        await until(lambda: not app._connections._channels._retired)
+        await eventually(lambda: not app._connections._channels._retired)
 
 
 async def renewal(node, authorization, **fields):
@@ -249,7 +244,7 @@ async def test_a_reconnect_for_new_credentials_is_no_failure_of_messages(start, 
     in_hand = await consumer.receive(WAIT_MS)
     for _ in range(2):
         await it.lapse()
-        await until(lambda: admitted(it.owner))
+        await eventually(lambda: admitted(it.owner))
     rest = [await consumer.receive(WAIT_MS) for _ in range(2)]
     assert [(one.data, one.redelivery_count) for one in rest] == [(b"2", 0), (b"3", 0)]
     await consumer.acknowledge_many([in_hand, *rest])
@@ -266,7 +261,7 @@ async def test_a_revoked_grant_is_no_failure_of_messages(start):
     await (await (await it.root.create_producer(it.topic)).send_many([b"1", b"2"]))
     await consumer.receive(WAIT_MS)
     await it.root.admin.permissions.revoke("app", namespace=NAMESPACE)
-    await until(lambda: consumer.closed)
+    await eventually(lambda: consumer.closed)
     other = await it.root.subscribe(it.topic, "s", **options)
     assert [(await other.receive(WAIT_MS)).redelivery_count for _ in range(2)] == [0, 0]
 
@@ -276,7 +271,7 @@ async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start, re
     await it.app.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
     standby = await it.root.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
     await it.lapse()
-    await until(lambda: admitted(it.owner))
+    await eventually(lambda: admitted(it.owner))
     picker = admitted(it.owner)[0].session._subscription.dispatcher.sender.picker
     assert picker.is_active(admitted(it.owner)[0].session) and not standby.is_active
 
@@ -286,7 +281,7 @@ async def test_a_rival_waits_while_an_exclusive_consumer_reconnects(start, relea
     await it.app.subscribe(it.topic, "s")
     await it.lapse(OSError("no token yet"))
     rival = asyncio.ensure_future(it.root.subscribe(it.topic, "s"))
-    await until(lambda: it.failures > 2)
+    await eventually(lambda: it.failures > 2)
     it.token = token()
     with pytest.raises(ConsumerBusy):
         await rival
@@ -301,7 +296,7 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
         it.root.create_producer(it.topic, access_mode=ProducerAccessMode.WaitForExclusive)
     )
     admission = it.owner.broker.registry.get(it.topic).publishing.admission
-    await until(lambda: admission.waiting)
+    await eventually(lambda: admission.waiting)
     if relayed:  # as when only the relay can tell, because a password changed
         reauthorize = admissions.Reauthorizer.reauthorize
         monkeypatch.setattr(
@@ -348,7 +343,7 @@ async def test_late_credentials_end_nothing(start, meanwhile, monkeypatch):
     await puller.pull(wait_millis=0)
     await it.lapse(meanwhile)
     pulling = asyncio.ensure_future(puller.pull(wait_millis=WAIT_MS))
-    await until(lambda: len(refused) >= 4)
+    await eventually(lambda: len(refused) >= 4)
     it.token = token()
     await producer.send(b"1")
     assert [one.data for one in await pulling] == [b"1"]
@@ -371,7 +366,7 @@ async def test_a_waiting_pull_outlives_its_token(start):
     it = await start()
     puller = await it.app.create_puller(it.topic, "p")
     pulling = asyncio.ensure_future(puller.pull(wait_millis=WAIT_MS))
-    await until(lambda: admitted(it.owner))
+    await eventually(lambda: admitted(it.owner))
     await it.lapse()
     await (await it.root.create_producer(it.topic)).send(b"1")
     assert [(one.data, one.redelivery_count) for one in await pulling] == [(b"1", 0)]

@@ -17,9 +17,10 @@ from magnetar import AuthenticationBasic, ConsumerType, InitialPosition
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import BacklogQuotaExceeded
 from tests.broker.access.guarded import ORDERS, access, bearer, client, get, prepare
-from tests.broker.access.test_connections import PASSWORD, PORTS, listed, until
+from tests.broker.access.test_connections import PASSWORD, PORTS, listed
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.mqtt import raw as mqtt
+from tests.support.waiting import eventually
 
 WAIT_S = 30
 
@@ -41,12 +42,12 @@ async def it(made, monkeypatch):
 
 async def limit(it, **changes: int) -> None:
     limits = await it.admin.tenants.set_limits("shop", changes)
-    await until(lambda: it.node.broker.tenant_limits.of("shop") == limits)
+    await eventually(lambda: it.node.broker.tenant_limits.of("shop") == limits)
 
 
 async def fill_storage(it) -> None:
     await limit(it, max_storage_bytes=1)
-    await until(lambda: it.node.broker.parts._tenant_quotas.get("shop").is_full)
+    await eventually(lambda: it.node.broker.parts._tenant_quotas.get("shop").is_full)
 
 
 def device(it, client_id="", user="alice", **options):
@@ -132,7 +133,7 @@ async def test_a_kafka_client_at_the_limit_sees_no_failed_login_and_retries(it):
     async with device(it), device(it):
         producer = confluent_kafka.Producer(kafka_settings(it), error_cb=errors.append)
         producer.produce("orders", b"x", on_delivery=lambda error, _: results.append(error))
-        await until(lambda: producer.poll(0) or errors)
+        await eventually(lambda: producer.poll(0) or errors)
     await flush(producer)
 
     assert results == [None]
@@ -165,7 +166,7 @@ async def test_a_burst_of_logins_neither_exceeds_the_limit_nor_leaks_connections
             logins = [stack.enter_async_context(x(it)) for x in (device, worker) * 5]
             results = await asyncio.gather(*logins, return_exceptions=True)
             assert sum(not isinstance(one, Exception) for one in results) == 3
-        await until(lambda: not it.node.broker.connections.all())
+        await eventually(lambda: not it.node.broker.connections.all())
 
 
 # --- an administrator's close
@@ -328,6 +329,6 @@ async def test_a_tenant_that_is_created_again_starts_without_usage(it):
     await prepare(it.node)
     await limit(it, max_storage_bytes=5_000, max_topics=1)
 
-    await until(lambda: not it.node.broker.parts._tenant_quotas.get("shop").is_full)
+    await eventually(lambda: not it.node.broker.parts._tenant_quotas.get("shop").is_full)
     async with client(it.node, "app") as app:
         await (await app.create_producer("shop/sales/other")).send(b"x")

@@ -18,7 +18,7 @@ from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
 from magnetar.wire import admin_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, client, get, prepare
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 SALES = "shop/sales"
 

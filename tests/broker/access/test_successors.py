@@ -12,7 +12,7 @@ from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.administration import TenantAdministration
 from tenants.topic_settings import delete_topic_settings
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, client, prepare
-from tests.broker.access.test_renewal import until
+from tests.support.waiting import eventually
 
 SALES = "shop/sales"
 TICKS = f"non-persistent://{SALES}/ticks"
@@ -99,7 +99,7 @@ async def test_a_non_persistent_topic_ends_with_its_namespace(node, root, notice
         assert node.broker.registry.get(TICKS) is not None
     await root.admin.namespaces.delete(SALES)
     if noticed:
-        await until(lambda: node.broker.registry.get(TICKS) is None)
+        await eventually(lambda: node.broker.registry.get(TICKS) is None)
     await root.admin.namespaces.create(SALES)
     consumer = await root.subscribe(TICKS, "new", initial_position=InitialPosition.Earliest)
     await root.admin.permissions.grant("other", ["consume"], namespace=SALES)

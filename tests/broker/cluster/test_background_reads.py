@@ -19,8 +19,9 @@ from tenants.policies import TopicPolicies
 from tests.broker.cluster.catalog.test_watch_topics import ANY, Watching, full
 from tests.broker.prepared_topics import FAST
 from tests.broker.topic.schedule.scheduled import HOUR_MS, schedule
-from tests.broker.world import TOPIC, Publisher, Subscriber, settle, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, settle, world
 from tests.metadata.reads import recorded_reads
+from tests.support.waiting import eventually
 
 LIMITS = replace(FAST, listing_pause_s=0.0)
 TOPICS = {full(f"t{number}"): number % 3 for number in range(20)}
@@ -93,11 +94,11 @@ async def test_the_inventory_lists_nothing_when_a_broker_leaves(made, node, monk
     other = await made.broker("b2")
     inventory = node.broker.inventory
     node.broker.start_monitoring()
-    await until(lambda: inventory.topics() and inventory.complete)
+    await eventually(lambda: inventory.topics() and inventory.complete)
     reads = recorded_reads(node.session)
 
     await made.kill(other)
-    await until(lambda: len(inventory.topics()) == len(TOPICS))
+    await eventually(lambda: len(inventory.topics()) == len(TOPICS))
 
     assert all(paths.is_leaf(path) for path in reads if path.startswith(paths.TOPICS))
 

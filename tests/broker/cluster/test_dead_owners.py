@@ -33,7 +33,8 @@ from tests.broker.machine import machine
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.pulsar import raw as pulsar
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
+from tests.support.waiting import eventually
 
 NAME = TopicName.parse(TOPIC)
 COORDINATORS = [f"persistent://public/default/{one}" for one in TRANSACTION_TOPICS]
@@ -79,8 +80,8 @@ async def test_a_commit_does_not_wait_for_a_dead_owner(made, nodes, result, coor
         survivor.probe.result, transaction.node = result, survivor
         await transaction.commit()
 
-        await until(lambda: survivor.broker.registry.get(TOPIC) is not None)
-        await until(lambda: not survivor.broker.registry.get(TOPIC).log.transactions.open)
+        await eventually(lambda: survivor.broker.registry.get(TOPIC) is not None)
+        await eventually(lambda: not survivor.broker.registry.get(TOPIC).log.transactions.open)
         assert await read_all(survivor) == [b"a"]
 
 
@@ -222,7 +223,9 @@ async def survivors(monkeypatch):
         made.broker("b2", **KAFKA) as second,
         made.broker("b3", **KAFKA) as owner,
     ):
-        await until(lambda: all(len(x.broker.directory.all()) == 3 for x in (first, second, owner)))
+        await eventually(
+            lambda: all(len(x.broker.directory.all()) == 3 for x in (first, second, owner))
+        )
         await owner.broker.parts.locator.open(NAME)
         await first.broker.parts.locator.open(TopicName.parse(topic_of("g")))
         await owner.abort()
@@ -239,7 +242,7 @@ async def test_offsets_are_copied_to_a_partition_whose_owner_is_dead(survivors):
         topics = filter(None, (one.broker.registry.get(TOPIC) for one in survivors))
         return [group_backlogs(one) for one in topics]
 
-    await until(lambda: copies() == [{"g": 0}])
+    await eventually(lambda: copies() == [{"g": 0}])
 
 
 async def test_kafka_metadata_names_a_live_leader_that_then_takes_the_partition(survivors):
@@ -300,7 +303,7 @@ async def test_the_first_request_after_an_owner_s_death_finds_the_survivor(monke
         made.broker("b1", **ports) as survivor,
         made.broker("b2", **ports) as owner,
     ):
-        await until(lambda: all(len(x.broker.directory.all()) == 2 for x in (survivor, owner)))
+        await eventually(lambda: all(len(x.broker.directory.all()) == 2 for x in (survivor, owner)))
         for name in (TOPIC, topic_of("g")):
             await owner.broker.parts.locator.open(TopicName.parse(name))
         assert await ask(survivor) == "b2"
@@ -320,7 +323,7 @@ async def test_the_partitions_of_a_silent_owner_move_to_brokers_with_a_kafka_por
         made.broker("b2") as caller,
         made.broker("b3", **KAFKA) as owner,
     ):
-        await until(lambda: all(len(x.broker.directory.all()) == 3 for x in (serving, caller)))
+        await eventually(lambda: all(len(x.broker.directory.all()) == 3 for x in (serving, caller)))
         for name in names:
             await owner.broker.parts.locator.open(TopicName.parse(name))
         silent = owner.broker.parts.membership.me()

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
-import time
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import permutations
 from unittest.mock import patch
 
 from magnetar import Client, InitialPosition
-from magnetar.errors import ResourceNotFound, TopicNotFound
 from tests.broker.machine import machine
 
 
@@ -44,16 +40,3 @@ async def stored(client: Client, topic: str) -> list[bytes]:
     async with await client.create_reader(topic, InitialPosition.Earliest) as reader:
         count = (await client.admin.topics.stats(topic)).messages
         return [(await reader.read_next(30_000)).data for _ in range(count)]
-
-
-async def eventually(probe, expected=None) -> None:
-    """Wait until `probe()` returns `expected`, or any true value if `expected` is None."""
-    deadline_s = time.monotonic() + 90
-    while time.monotonic() < deadline_s:
-        found = None
-        with suppress(ResourceNotFound, TopicNotFound):
-            found = await one if inspect.isawaitable(one := probe()) else one
-        if found if expected is None else found == expected:
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError(f"still {found}, not {expected}")

@@ -15,8 +15,9 @@ from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner
-from tests.broker.peers.sites import eventually, sites, stored
+from tests.broker.peers.sites import sites, stored
 from tests.broker.service.gateway.world import Caller, refused
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 

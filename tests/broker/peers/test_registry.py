@@ -14,7 +14,8 @@ from magnetar import Client
 from magnetar.cli.admin.clusters import app
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceInUse, ResourceNotFound
 from magnetar.links.stream import LinkLost
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
+from tests.support.waiting import eventually
 
 BOTH = {"replication_clusters": "east,west"}
 

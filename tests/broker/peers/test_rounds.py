@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from broker.peers.sharing import REPEATED_PER_ROUND, Sharing, _Peer
 from tenants.shared_settings import Stamped
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
 from tests.metadata.reads import recorded_reads
+from tests.support.waiting import eventually
 
 BOTH = {"replication_clusters": "east,west"}
 

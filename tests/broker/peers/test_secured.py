@@ -14,12 +14,12 @@ from magnetar import AuthenticationToken, Client, InitialPosition
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import token_id
 from tests.broker.access.guarded import KEY, SECRET, access
-from tests.broker.access.test_renewal import admitted, until
+from tests.broker.access.test_renewal import admitted
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority, client_arguments
+from tests.support.waiting import eventually
 
 ROOT, APP, PEER = (KEY.sign({"sub": role}) for role in ("root", "app", "peer"))
 
@@ -112,14 +112,14 @@ async def test_a_new_token_of_a_peer_renews_its_open_links(quick_renewals, both)
         return (await west.admin.topics.stats("t")).messages
 
     await eventually(copied, 1)
-    await until(
+    await eventually(
         lambda: any(
             one.operation == REPLICATE for one in admitted(west.node, west.other, role="root")
         )
     )
     links, new = admitted(west.node, west.other, role="root"), KEY.sign({"sub": "root", "jti": "2"})
     await east.admin.clusters.update("west", token=new)
-    await until(lambda: all(one.principal.current.token_id == token_id(new) for one in links))
+    await eventually(lambda: all(one.principal.current.token_id == token_id(new) for one in links))
     assert not any(one.session.closed for one in links)
 
 

@@ -13,10 +13,10 @@ from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_wait
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
-from tests.ledger.cluster import until
 from tests.memory_objects import MemoryObjects
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in
+from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number * 200 for number in range(6)]
 
@@ -101,7 +101,7 @@ async def test_a_cold_mqtt_session_delays_no_other(node, store):
         assert await live.payloads(len(BODIES)) == BODIES
         store.down, errors = True, node.broker.parts.offloading.store.counters
         store.responding.set()
-        await until(lambda: errors.read_errors > 1)
+        await eventually(lambda: errors.read_errors > 1)
         store.down = False
         assert await cold.payloads(len(BODIES)) == BODIES
 
@@ -143,11 +143,11 @@ async def test_outcomes_that_need_the_store_hold_up_no_publish(node, store, monk
             await node.broker.unload(topic)
         raw.send(Method.BASIC_REJECT, rejected.tag, False)
         raw.send(Method.BASIC_ACK, acknowledged.tag, False)
-        await until(lambda: node.broker.parts.offloading.store.counters.read_errors > 2)
+        await eventually(lambda: node.broker.parts.offloading.store.counters.read_errors > 2)
         await raw.publish("q", b"new")
         store.down = False
         queue = (await node.broker.existing_topic(topic.name)).subscription_named("queue")
-        await until(lambda: queue.cursor.floor == 2)
+        await eventually(lambda: queue.cursor.floor == 2)
 
 
 @pytest.mark.extended

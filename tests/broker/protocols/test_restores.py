@@ -7,10 +7,10 @@ import pytest
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.settings import BrokerLimits
 from magnetar import Client
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 BROKER = BROKERS[0]
 

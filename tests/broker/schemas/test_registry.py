@@ -24,11 +24,12 @@ from magnetar.errors import (
 from magnetar.schema import AvroSchema, StringSchema
 from magnetar.schema_info import SchemaInfo
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
 from tests.broker.schemas.samples import V0, V1, info, record
 from tests.broker.service.administration.test_unclaimed_ledgers import restore
 from tests.features.embedded_cluster import EmbeddedCluster
 from tests.metadata.backups import copy_of
+from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
 EARLIEST = InitialPosition.Earliest

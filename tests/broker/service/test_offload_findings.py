@@ -9,10 +9,10 @@ import pytest
 from broker.service.doctor.topic_rules import of_topic
 from magnetar import ConsumerType
 from magnetar.admin.topic_values import HoldStats, OffloadStats, SubscriptionStats, TopicStats
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.rest.world import enforced
 from tests.broker.tiers import ORDERS, Tiers, tiers
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 
 async def findings(client, topic: str = "") -> dict[str, str]:

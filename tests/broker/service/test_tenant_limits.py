@@ -16,7 +16,8 @@ from magnetar import InitialPosition
 from magnetar.admin.values import TenantLimits, TenantUsage
 from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, ResourceNotFound
 from metadata.tenant_usage import BrokerUsage
-from tests.broker.service.gateway.world import Pair, pair, refused, until
+from tests.broker.service.gateway.world import Pair, pair, refused
+from tests.support.waiting import eventually
 
 KB = bytes(1_000)
 
@@ -39,7 +40,7 @@ def quotas(two: Pair) -> list[TenantQuota]:
 async def limit(two: Pair, **changes: int) -> None:
     limits = await two.admin.tenants.set_limits("shop", changes)
     brokers = [one.node.broker for one in (two.near, two.far)]
-    await until(lambda: all(one.tenant_limits.of("shop") == limits for one in brokers))
+    await eventually(lambda: all(one.tenant_limits.of("shop") == limits for one in brokers))
 
 
 async def topic_at(two: Pair, side: str, namespace: str = "shop/a") -> str:
@@ -101,7 +102,7 @@ async def test_topics_partitions_and_queues_of_all_namespaces_count(two):
     await two.admin.queues.create("jobs", namespace="shop/b")  # also creates an internal topic
     await two.client.create_producer("shop/b/automatic")
     await two.client.create_producer("non-persistent://shop/b/memory")
-    await until(
+    await eventually(
         lambda: all(x.node.broker.tenant_usage.memory_topics("shop") for x in (two.near, two.far))
     )
 
@@ -136,7 +137,7 @@ async def test_storage_counts_unloaded_topics_and_consuming_frees_it(two):
     producer = await two.client.create_producer(far)
 
     await limit(two, max_storage_bytes=10_000)
-    await until(lambda: all(one.is_full for one in quotas(two)))
+    await eventually(lambda: all(one.is_full for one in quotas(two)))
 
     with pytest.raises(BacklogQuotaExceeded, match=r"tenant shop .*\(limit max_storage_bytes\)"):
         await producer.send(KB)
@@ -148,7 +149,7 @@ async def test_storage_counts_unloaded_topics_and_consuming_frees_it(two):
     for one in (two.near, two.far):
         if (topic := one.node.broker.registry.get(near)) is not None:
             await topic.maintain()
-    await until(lambda: not any(one.is_full for one in quotas(two)))
+    await eventually(lambda: not any(one.is_full for one in quotas(two)))
     await two.near.publish(KB, topic=far)
 
 
@@ -165,7 +166,7 @@ async def test_a_broker_stops_at_the_storage_limit_and_frees_its_open_ledger(two
     assert stored == 5
     await two.near.settle(await two.near.receive_all(5, topic=name), topic=name)
     await two.near.node.broker.registry.get(name).maintain()
-    await until(lambda: not quotas(two)[0].is_full)
+    await eventually(lambda: not quotas(two)[0].is_full)
 
 
 async def test_topics_share_the_publish_rate_and_a_busy_broker_gets_nearly_all(two):
@@ -175,11 +176,11 @@ async def test_topics_share_the_publish_rate_and_a_busy_broker_gets_nearly_all(t
     await limit(two, publish_rate_bytes=100)
 
     large = first.send(100 * KB)
-    await until(lambda: quotas(two)[0].publish.taken[0])
+    await eventually(lambda: quotas(two)[0].publish.taken[0])
     small = second.send(b"")
     throttle = two.near.node.broker.registry.get(names[1]).publishing.throttle
-    await until(lambda: throttle.waiting)
-    await until(lambda: [x.publish.buckets[1].per_s for x in quotas(two)] == [97.5, 2.5])
+    await eventually(lambda: throttle.waiting)
+    await eventually(lambda: [x.publish.buckets[1].per_s for x in quotas(two)] == [97.5, 2.5])
 
     await two.near.publish(KB)
     (found,) = (x for x in await two.admin.diagnose() if x.code in ("rate_limited", "tenant_limit"))
@@ -202,7 +203,7 @@ async def test_subscriptions_and_fetches_share_the_dispatch_rate(two):
     consumer = await two.client.subscribe(names[1], "s")
 
     topic = two.near.node.broker.registry.get(names[1])
-    await until(lambda: all(one.dispatcher.throttled_by for one in topic.subscriptions()))
+    await eventually(lambda: all(one.dispatcher.throttled_by for one in topic.subscriptions()))
     assert topic.open_fetcher().throttle_s() > 0
     await limit(two, dispatch_rate_bytes=0)
     assert (await consumer.receive(30_000)).data == 100 * KB

@@ -19,8 +19,7 @@ from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from magnetar import Client
 from magnetar.errors import NotOwner, ResourceInUse
 from tests.broker.access.conftest import made
-from tests.broker.peers.sites import eventually
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 
@@ -127,7 +126,7 @@ async def test_statistics_and_doctor_show_it(node, sdk, topic, monkeypatch, is_l
     assert stats.quota.backlog_bytes
     if not is_loaded:
         await sdk.admin.topics.unload(TOPIC)
-        await until(lambda: [*node.broker.inventory.unloaded()])
+        await eventually(lambda: [*node.broker.inventory.unloaded()])
     monkeypatch.setattr("broker.service.doctor.hold_rules.LAGGING_S", 0)
 
     async def findings():

@@ -28,7 +28,8 @@ from magnetar.errors import (
 )
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import TopicPolicies
-from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 Change = Callable[[TopicRecord], TopicRecord]
@@ -48,7 +49,7 @@ async def test_a_producer_opens_only_when_the_names_last_batch_is_stored() -> No
         log.append = hold  # type: ignore[method-assign]
         first.session.publish(first.batch(b"1"))
         first.session.publish(first.batch(b"2"))
-        await until(lambda: len(held) == 2)
+        await eventually(lambda: len(held) == 2)
 
         opening = asyncio.create_task(Publisher.open(node, "p"))
         await settle()
@@ -121,7 +122,7 @@ async def test_a_seek_nobody_waits_for_any_more_stops_no_other_consumer() -> Non
         leaving.session.close()
         await publisher.publish(b"2")
 
-        await until(lambda: {b"1", b"2"} <= set(staying.payloads))
+        await eventually(lambda: {b"1", b"2"} <= set(staying.payloads))
 
 
 class HeldTrim:
@@ -173,7 +174,7 @@ async def test_a_cursor_at_messages_being_deleted_passes_them(how: str) -> None:
         await trim.finish()
 
         await publisher.publish(b"x")
-        await until(lambda: consumer.payloads[-1:] == [b"x"])
+        await eventually(lambda: consumer.payloads[-1:] == [b"x"])
         await consumer.acknowledge(position_of(consumer.deliveries[-1]))
         subscription = topic.state.subscriptions[consumer.session.subscription_name]
         assert subscription.backlog_messages == 0
@@ -225,7 +226,7 @@ async def test_an_acknowledgement_too_late_for_a_closing_topic_disturbs_nothing(
             positions = [position_of(one) for one in consumer.deliveries]
             consumer.session.acknowledge(positions, None, answers.append)
             await closing
-            await until(lambda: bool(answers))
+            await eventually(lambda: bool(answers))
 
         state.close = close_meanwhile  # type: ignore[method-assign]
         await node.broker.registry.unload(topic)
@@ -340,7 +341,7 @@ async def test_an_acknowledgement_from_before_a_seek_does_not_come_after_it() ->
 
         await consumer.session.seek(initial_position=EARLIEST)
         go_on.set()
-        await until(lambda: bool(answers))
+        await eventually(lambda: bool(answers))
         consumer.session.add_permits(10)
 
         assert answers == [None]

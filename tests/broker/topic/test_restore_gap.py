@@ -14,9 +14,9 @@ from magnetar.errors import InvalidArgument, LedgerNotFound, TopicNotFound
 from metadata.levels import OFFSET_GAPS
 from metadata.restorations import Restoration, Restorations
 from metadata.topics import TopicRecord
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp import raw as amqp
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
+from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
 FAR = 1 << 32

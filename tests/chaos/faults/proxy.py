@@ -14,7 +14,7 @@ from tests.chaos.cluster import Node
 from tests.chaos.faults.firewall import rules
 from tests.chaos.forms.processes import RUNNER_HOST
 from tests.chaos.site import Site
-from tests.chaos.waiting import until
+from tests.chaos.waiting import require_eventually
 
 _CHUNK_BYTES: Final = 1 << 20
 _WRITES: Final = {1, 2, 5, 14, 15}
@@ -163,7 +163,7 @@ async def proxied(
     with site.fault(behaviour.kind, node) as fault:
         async with rules(node, chains):
             try:
-                await until(f"there are {behaviour.unit}", lambda: behaviour.hits)
+                await require_eventually(f"there are {behaviour.unit}", lambda: behaviour.hits)
                 yield
             finally:
                 for listener in listeners.values():

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from threading import Event, Thread
 
 from tests.chaos.protocol_clients import ERRORS, Kafka, Mqtt
+from tests.support.waiting import eventually_blocking
 
 LIMIT_S = 240
 PAUSE_S = 0.8
@@ -16,12 +17,11 @@ PROGRESS = 5
 PAYLOAD_BYTES = 1_000
 
 
-def until(problem: Callable[[], object]) -> None:
+def until_no_problem(problem: Callable[[], object]) -> None:
     """Wait until `problem` returns something false."""
-    deadline_s = time.monotonic() + LIMIT_S
-    while found := problem():
-        assert time.monotonic() < deadline_s, found
-        time.sleep(0.2)
+    eventually_blocking(
+        lambda: problem() or False, False, what="no problem is left", timeout_s=LIMIT_S, pause_s=0.2
+    )
 
 
 class Threads:
@@ -43,7 +43,7 @@ class Threads:
 
         def finish() -> None:
             end.set()
-            until(thread.is_alive)
+            until_no_problem(thread.is_alive)
             self.check()
 
         (thread := Thread(target=run, daemon=True)).start()
@@ -128,7 +128,7 @@ class Traffic:
                 if found.below < wanted[writer]
             ]
 
-        until(missing)
+        until_no_problem(missing)
 
     def wait_for_progress(self) -> None:
         """Wait until each protocol has read new messages of each protocol."""

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from random import Random
 
 from magnetar import TOMBSTONE, sync
-from tests.chaos.long_run.traffic import Threads, until
+from tests.chaos.long_run.traffic import Threads, until_no_problem
 
 KEYS, TOGETHER, VALUE_BYTES, PAUSE_S, DELETED_SHARE = 200, 20, 500, 0.5, 0.1
 POLICIES = {"compaction_threshold_bytes": 500_000, "max_ledger_age_ms": 20_000}
@@ -38,7 +38,9 @@ class Values:
 
     def wait_for_progress(self) -> None:
         wanted = self.written + 2 * TOGETHER
-        until(lambda: self._threads.check() or (self.written < wanted and f"{self._topic} waits"))
+        until_no_problem(
+            lambda: self._threads.check() or (self.written < wanted and f"{self._topic} waits")
+        )
 
     def finish(self) -> None:
         """Stop writing, and check that the topic was compacted and has each latest value."""

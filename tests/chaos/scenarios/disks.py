@@ -15,7 +15,7 @@ from tests.chaos.cluster import Node
 from tests.chaos.faults.signals import killed, restart
 from tests.chaos.probes import until_ready
 from tests.chaos.site import Site
-from tests.chaos.waiting import LIMIT_S, require, until
+from tests.chaos.waiting import LIMIT_S, require, require_eventually
 
 SCRUB_AT_ONCE: Final = ("--set=repair.scrub_interval_s=2",)
 FLIPS: Final = 10
@@ -34,7 +34,7 @@ async def wipe(site: Site) -> None:
         async with killed(site, bookie, options=["--accept-loss"]):
             await bookie.wipe()
             await bookie.start()
-            await until(f"{bookie.name} refuses to start", bookie.exit_status)
+            await require_eventually(f"{bookie.name} refuses to start", bookie.exit_status)
             if "--accept-loss" in await bookie.log():
                 fault.proof = "it refused to start without --accept-loss"
         await _until_repaired(site, bookie)
@@ -73,7 +73,7 @@ async def failing_sync(site: Site) -> None:
     bookie = await site.busy_bookie()
     with site.fault("failed fsync", bookie) as fault:
         bookie.syncs.fail()
-        status = await until(f"{bookie.name} exits", bookie.exit_status)
+        status = await require_eventually(f"{bookie.name} exits", bookie.exit_status)
         require(status == EXIT_FATAL, f"{bookie.name} exited with status {status}")
         if bookie.syncs.was_hit():
             fault.proof = f"exit status {status}; {_drop_unsynced(site, bookie)} bytes lost"
@@ -87,7 +87,9 @@ async def power_loss(site: Site) -> None:
     with site.fault("power loss", *site.bookies) as fault:
         for bookie in site.bookies:
             bookie.syncs.delay(LIMIT_S)
-        await until("syncs hang", lambda: sum(one.syncs.was_hit() for one in site.bookies) >= 2)
+        await require_eventually(
+            "syncs hang", lambda: sum(one.syncs.was_hit() for one in site.bookies) >= 2
+        )
         await asyncio.sleep(0.5)  # a bookie that responds before its sync would do so now
         async with killed(site, *site.bookies, *site.brokers):
             if lost_bytes := sum(_drop_unsynced(site, bookie) for bookie in site.bookies):
@@ -130,7 +132,9 @@ async def _flip_bytes(site: Site, bookie: Node) -> None:
                 if files := [file for file in files if file.stat().st_size]:
                     file = site.random.choice(files)
                     _flip(file, site.random.randrange(file.stat().st_size))
-        fault.proof = await until("it notices", partial(_logged, bookie, "damaged|limbo"))
+        fault.proof = await require_eventually(
+            "it notices", partial(_logged, bookie, "damaged|limbo")
+        )
 
 
 async def _logged(bookie: Node, pattern: str) -> str:

@@ -10,7 +10,7 @@ from tests.chaos.faults.signals import killed, restart
 from tests.chaos.probes import is_ready
 from tests.chaos.scenarios.operations import unload_storm
 from tests.chaos.site import Site
-from tests.chaos.waiting import require, until
+from tests.chaos.waiting import require, require_eventually
 from tests.chaos.workload.history import Kind
 from tests.chaos.workload.pinned import TOPIC, pinned
 
@@ -46,7 +46,7 @@ async def two_owners(site: Site) -> None:
             with site.fault("two owners", owner) as fault:
                 if await old.publish():
                     fault.proof = "it still confirmed a message after its session had ended"
-                await until(f"{rival.name} takes the topic", new.open)
+                await require_eventually(f"{rival.name} takes the topic", new.open)
                 require(await new.publish(), f"{rival.name} does not publish as the new owner")
                 late = asyncio.create_task(old.publish())
                 await asyncio.wait([late], timeout=2)

@@ -20,7 +20,7 @@ from tests.chaos.probes import page, until_ready
 from tests.chaos.scenarios.crashes import kill_bookies, kill_owner
 from tests.chaos.scenarios.disks import power_loss
 from tests.chaos.site import Site
-from tests.chaos.waiting import require, until
+from tests.chaos.waiting import require, require_eventually
 from tests.chaos.workload.flood import Flood, flooding
 from tests.chaos.workload.history import Kind
 from tests.chaos.workload.replication import is_replicated
@@ -52,7 +52,7 @@ async def rolling_restart(site: Site) -> None:
 async def restarts_under_load(site: Site) -> None:
     """Every process restarts in turn at half the peak rate; then scenario 20 runs at 80 %."""
     async with site.client() as client, flooding(client) as flood:
-        await until("the flood begins", lambda: flood.received)
+        await require_eventually("the flood begins", lambda: flood.received)
         before = flood.received
         await asyncio.sleep(PEAK_S)
         peak = (flood.received - before) / PEAK_S
@@ -151,5 +151,5 @@ async def mixed_releases(site: Site) -> None:
 
 
 async def _version(node: Node) -> str:
-    text = await until(f"{node.name} shows its version", partial(page, node, "/"))
+    text = await require_eventually(f"{node.name} shows its version", partial(page, node, "/"))
     return str(re.findall(r", version ([\w.]+)", text)[0])

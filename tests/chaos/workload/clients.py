@@ -10,7 +10,7 @@ from pathlib import Path
 from demo.cluster import ROOT
 from demo.processes import Child, start
 from magnetar import Client, InitialPosition
-from tests.chaos.waiting import LIMIT_S, Failure, require, until
+from tests.chaos.waiting import LIMIT_S, Failure, require, require_eventually
 from tests.chaos.workload.history import History, Kind, message_in, place_of
 from tests.chaos.workload.topics import TOPICS
 
@@ -84,20 +84,22 @@ class Workload:
             return not waiting
 
         try:
-            await until(f"new messages are {kind}", arrived, 0.1)
+            await require_eventually(f"new messages are {kind}", arrived, 0.1)
         except Failure as failure:
             raise Failure(f"{failure} (stalled: {', '.join(sorted(waiting))})") from None
 
     async def stop_producing(self) -> None:
         for child in self.producers.values():
             child.signal(signal.SIGTERM)
-            await until(f"{child.name} exits", lambda child=child: not child.alive)
+            await require_eventually(f"{child.name} exits", lambda child=child: not child.alive)
             require(child.process.returncode == 0, f"{child.name} failed:\n{child.log_end()}")
 
     async def drain(self, client: Client) -> None:
         """Let the consumers finish, and record the messages that the bookies have stored."""
         for topic in TOPICS:
-            await until(f"{topic} has no backlog", lambda topic=topic: _is_drained(client, topic))
+            await require_eventually(
+                f"{topic} has no backlog", lambda topic=topic: _is_drained(client, topic)
+            )
         self._kill()
         for topic, kind in TOPICS.items():
             await client.admin.topics.unload(topic)  # empties the cache, and closes the ledgers

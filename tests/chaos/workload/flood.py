@@ -10,7 +10,7 @@ from math import inf
 from typing import Final
 
 from magnetar import Client, Consumer, MessageId, Producer
-from tests.chaos.waiting import require, until
+from tests.chaos.waiting import require, require_eventually
 
 TOPIC: Final = "flood"
 CHUNK: Final = 1_000
@@ -65,6 +65,6 @@ async def flooding(client: Client) -> AsyncIterator[Flood]:
         yield flood
         flood.stopping = True
         await producing
-        await until("the flood has arrived", lambda: flood.received == flood.sent)
+        await require_eventually("the flood has arrived", lambda: flood.received == flood.sent)
         consuming.cancel()
     await client.admin.topics.delete(TOPIC, force=True)

@@ -15,7 +15,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from magnetar.admin.admin import Admin
 from tests.chaos.site import Site
-from tests.chaos.waiting import LIMIT_S, Failure, until
+from tests.chaos.waiting import LIMIT_S, Failure, require_eventually
 
 PARTITIONS: Final = 3
 INDEXES: Final = range(PARTITIONS)
@@ -64,7 +64,9 @@ class RoamingGroup:
         async def has_them() -> bool:
             return await self.committed(site) >= total
 
-        await until(f"{site.cluster.name} has the group's offsets for {total} records", has_them)
+        await require_eventually(
+            f"{site.cluster.name} has the group's offsets for {total} records", has_them
+        )
 
     async def until_read_all_of(self, site: Site, peer: Site) -> None:
         """Wait until the member at `peer` has read all that `site` has stored.
@@ -90,7 +92,9 @@ class RoamingGroup:
         """Wait for all records that are confirmed by now. Raises Failure if one was skipped."""
         owed = set(self.confirmed)
         try:
-            await until("the Kafka group gets every record", lambda: owed <= {*self.received})
+            await require_eventually(
+                "the Kafka group gets every record", lambda: owed <= {*self.received}
+            )
         except Failure:
             skipped = sorted(owed - {*self.received})
             raise Failure(

@@ -9,7 +9,7 @@ from pathlib import Path
 from demo.cluster import ROOT
 from demo.processes import Child, start
 from magnetar import Client, InitialPosition
-from tests.chaos.waiting import LIMIT_S, require, until
+from tests.chaos.waiting import LIMIT_S, require, require_eventually
 from tests.chaos.workload.accounts import (
     ACCOUNTS,
     BALANCES,
@@ -63,12 +63,12 @@ class Transfers:
             fresh = {one.message for one in events if one.kind is Kind.SENT}
             return any(one.kind is Kind.CONFIRMED and one.message in fresh for one in events)
 
-        await until("a new transfer is committed", is_committed, 0.1)
+        await require_eventually("a new transfer is committed", is_committed, 0.1)
 
     async def finish(self, client: Client) -> list[Check]:
         """Stop the process, and check what the bookies have stored."""
         self._teller.signal(signal.SIGTERM)
-        await until("the teller exits", lambda: not self._teller.alive)
+        await require_eventually("the teller exits", lambda: not self._teller.alive)
         require(not self._teller.process.returncode, f"teller failed:\n{self._teller.log_end()}")
         published = [*map(Balance.parse, await _stored(client, BALANCES))]
         journal = [*map(Transfer.parse, await _stored(client, JOURNAL))]

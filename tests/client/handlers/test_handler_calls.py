@@ -14,7 +14,7 @@ from magnetar.errors import RequestFailed, TopicNotFound
 from tests.broker.world import TestClock
 from tests.client.handlers.test_listeners import Seen, publish
 from tests.client.partitioned import place
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 TRACE = contextvars.ContextVar("TRACE", default=None)
@@ -242,7 +242,7 @@ async def test_a_prefetched_request_is_not_begun_after_its_timeout(passed_s, ske
         subscription = (
             await here.broker.node.topic("persistent://public/default/t")
         ).subscription_named("s")
-        await until(lambda: not subscription.backlog_messages)
+        await eventually(lambda: not subscription.backlog_messages)
         await here.client.request("t", b"fresh", 30)
 
     assert seen == handled

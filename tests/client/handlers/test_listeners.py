@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -15,6 +14,7 @@ from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, Operat
 from tests.client.memory_broker import MemoryCluster
 from tests.client.memory_subscription import MemorySubscription
 from tests.client.waiting import set_operation_timeout
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -50,13 +50,6 @@ def subscription(cluster: MemoryCluster) -> MemorySubscription:
 
 def names(letters: str, count: int) -> list[str]:
     return [f"{letter}{number}" for number in range(count) for letter in letters]
-
-
-async def settled(condition: Callable[[], bool]) -> None:
-    """Let the loop run until it holds."""
-    async with asyncio.timeout(10):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 @pytest.mark.parametrize("turns", [1, 2, 3])
@@ -119,7 +112,7 @@ async def test_a_failure_gives_the_message_back_with_its_reason(
     await client.start_listeners()
     await seen.reached(3)
     for count in (1, 2):
-        await settled(lambda: bool(subscription(cluster).delayed))
+        await eventually(lambda: bool(subscription(cluster).delayed))
         subscription(cluster).release()
         await seen.reached(3 + count)
     await client.stop_listeners()
@@ -149,7 +142,7 @@ async def test_what_always_fails_is_given_up(client: Client, cluster: MemoryClus
 
     await publish(client, names("a", 3))
     await client.start_listeners()
-    await settled(lambda: bool(cluster.topic("t-dead").entries))
+    await eventually(lambda: bool(cluster.topic("t-dead").entries))
     await client.stop_listeners()
 
     assert Counter(seen) == {b"a0": 1, b"a1": 3, b"a2": 1}
@@ -225,7 +218,7 @@ async def test_a_key_whose_message_failed_waits_for_it(
     await publish(client, names("ab", 30))
     await client.start_listeners()
     await seen.reached(32)
-    await settled(lambda: len(subscription(cluster).waiting) == 27)
+    await eventually(lambda: len(subscription(cluster).waiting) == 27)
     subscription(cluster).release()
     await seen.reached(60)
 
@@ -424,10 +417,10 @@ async def test_what_fails_at_the_end_of_the_topic_is_handled_again(
     cluster.topic("t").terminate()
     running = asyncio.create_task(client.run())
     await seen.reached(2)
-    await settled(lambda: client._all_listeners()._bound[0].consumer._at_end_of_topic)  # type: ignore[union-attr]
+    await eventually(lambda: client._all_listeners()._bound[0].consumer._at_end_of_topic)  # type: ignore[union-attr]
     go.set()
     if delay_s:
-        await settled(lambda: len(subscription(cluster).delayed) == 2)
+        await eventually(lambda: len(subscription(cluster).delayed) == 2)
         assert not running.done()
         subscription(cluster).release()
     async with asyncio.timeout(10):
@@ -453,7 +446,7 @@ async def test_a_stop_ends_a_start_that_is_under_way(
                 await running
         else:
             running.cancel()
-    await settled(lambda: not cluster.topic("t").sessions)
+    await eventually(lambda: not cluster.topic("t").sessions)
 
 
 @pytest.mark.extended
@@ -539,7 +532,7 @@ async def test_a_damaged_message_is_left_out(client: Client) -> None:
 
     await client.start_listeners()
     listener = client._all_listeners()._bound[0]
-    await settled(lambda: bool(listener.consumer and listener.consumer._damaged))
+    await eventually(lambda: bool(listener.consumer and listener.consumer._damaged))
 
     assert listener.started and not listened
 

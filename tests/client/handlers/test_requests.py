@@ -25,6 +25,7 @@ from magnetar.sending.producer_cache import ProducerCache
 from magnetar.topic import TopicName
 from tests.broker.world import settle
 from tests.client.memory_broker import MemoryCluster
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -219,8 +220,7 @@ async def test_a_lost_link_ends_no_request(
 async def test_closing_ends_whoever_waits(cluster: MemoryCluster) -> None:
     client = Client(cluster.url)
     asking = asyncio.create_task(client.request("nobody", b""))
-    while not cluster.topic("nobody").entries:
-        await asyncio.sleep(0.001)
+    await eventually(lambda: cluster.topic("nobody").entries)
     await client.close()
 
     with pytest.raises(AlreadyClosed):
@@ -256,9 +256,7 @@ async def test_a_damaged_reply_ends_no_inbox(client: Client) -> None:
     consumer = await client.subscribe("damaged", "s", initial_position=InitialPosition.Earliest)
     assert isinstance(consumer, TopicConsumer)
     inbox = Inbox(consumer)
-    async with asyncio.timeout(10):
-        while not any(consumer._damaged.values()):
-            await asyncio.sleep(0)
+    await eventually(lambda: any(consumer._damaged.values()), timeout_s=10)
     await settle()
 
     assert not inbox.ended

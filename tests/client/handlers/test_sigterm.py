@@ -13,6 +13,7 @@ from magnetar import InitialPosition
 from magnetar.handlers.sigterm import sigterm_event
 from magnetar.sync import Client
 from tests.client.programs import run
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(autouse=True)
@@ -35,8 +36,7 @@ async def test_a_running_handler_finishes_and_run_returns(client):
     async def handle(message):
         terminate()
         terminate()
-        while not client._all_listeners()._bound[0].stopping:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: client._all_listeners()._bound[0].stopping)
         finished.append(message.data)
 
     await asyncio.wait_for(client.run(), 30)
@@ -54,9 +54,7 @@ def test_the_blocking_client_stops_in_the_same_way(url):
         async def handle(_message):
             try:
                 terminate()
-                async with asyncio.timeout(30):
-                    while not client._client._all_listeners()._bound[0].stopping:
-                        await asyncio.sleep(0.001)
+                await eventually(lambda: client._client._all_listeners()._bound[0].stopping)
             except (AssertionError, TimeoutError):
                 await client._client.stop_listeners()
                 raise

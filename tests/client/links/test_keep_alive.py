@@ -6,8 +6,8 @@ import asyncio
 from functools import partial
 
 from magnetar import Client
-from tests.broker.world import until
 from tests.client.memory_broker import MemoryCluster
+from tests.support.waiting import eventually
 
 INTERVAL_S = 0.05
 
@@ -24,7 +24,7 @@ async def test_an_idle_stream_carries_frames_to_the_broker(cluster: MemoryCluste
         for part in (producer, consumer):
             before = cluster.empty_frames
             part._keep_alive._tick()  # type: ignore[union-attr]
-            await until(partial(_is_above, cluster, "empty_frames", before))
+            await eventually(partial(_is_above, cluster, "empty_frames", before))
 
 
 async def test_a_broker_that_falls_silent_is_left(cluster: MemoryCluster) -> None:
@@ -34,7 +34,7 @@ async def test_a_broker_that_falls_silent_is_left(cluster: MemoryCluster) -> Non
         for open_one in (client.create_producer("t"), client.subscribe("t", "s")):
             before = broker.streams_opened
             await open_one
-            await until(partial(_is_above, broker, "streams_opened", before + 1))
+            await eventually(partial(_is_above, broker, "streams_opened", before + 1))
 
 
 async def test_a_broker_that_promises_nothing_may_be_silent(cluster: MemoryCluster) -> None:

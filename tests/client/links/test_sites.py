@@ -11,7 +11,8 @@ from magnetar.links.service_url import ServiceUrl
 from magnetar.links.site_choice import SiteChoice
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
-from tests.broker.peers.sites import eventually, sites, stored
+from tests.broker.peers.sites import sites, stored
+from tests.support.waiting import eventually
 
 EARLIEST = {"initial_position": InitialPosition.Earliest}
 

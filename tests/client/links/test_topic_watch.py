@@ -20,7 +20,7 @@ from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.options import SERVER_OPTIONS
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 
 class WatchedBroker:
@@ -91,31 +91,31 @@ async def test_names_share_a_stream_that_is_reopened_for_more() -> None:
     async with watched() as (broker, watches):
         seen: list[tuple[str, int | None]] = []
         watches.by_name(A, lambda count: seen.append(("a", count)))
-        await until(lambda: len(broker.requests) == 1)
+        await eventually(lambda: len(broker.requests) == 1)
         broker.tell(a=2)
-        await until(lambda: seen == [("a", 2)])
+        await eventually(lambda: seen == [("a", 2)])
 
         cancel = watches.by_name(B, lambda count: seen.append(("b", count)))
-        await until(lambda: len(broker.requests) == 2)
+        await eventually(lambda: len(broker.requests) == 2)
         broker.tell(a=3)
 
-        await until(lambda: sorted(seen[1:]) == [("a", 3), ("b", None)])
+        await eventually(lambda: sorted(seen[1:]) == [("a", 3), ("b", None)])
         assert list(broker.requests[1].topics) == [A.full, B.full]
         assert broker.open_streams == 1
         cancel()
         broker.tell(a=4, b=1)
-        await until(lambda: seen[3:] == [("a", 4)])
+        await eventually(lambda: seen[3:] == [("a", 4)])
 
 
 async def test_what_a_stream_does_not_watch_is_not_taken_for_deleted() -> None:
     async with watched() as (broker, watches):
         seen: list[int | None] = []
         watches.by_name(A, lambda _: None)
-        await until(lambda: len(broker.requests) == 1)
+        await eventually(lambda: len(broker.requests) == 1)
 
         watches.by_name(B, seen.append)
         broker.tell(a=1)
-        await until(lambda: len(broker.requests) == 2)
+        await eventually(lambda: len(broker.requests) == 2)
 
         assert seen == []
 
@@ -124,33 +124,33 @@ async def test_a_lost_stream_is_replaced_and_reports_everything_again() -> None:
     async with watched() as (broker, watches):
         reported: list[dict[str, int]] = []
         watches.by_pattern("public/default", "x", reported.append, lambda _: None)
-        await until(lambda: len(broker.requests) == 1)
+        await eventually(lambda: len(broker.requests) == 1)
         broker.tell(a=1)
-        await until(lambda: len(reported) == 1)
+        await eventually(lambda: len(reported) == 1)
 
         broker.answers[0].put_nowait(None)
-        await until(lambda: len(broker.requests) == 2)
+        await eventually(lambda: len(broker.requests) == 2)
         broker.tell(b=0)
 
-        await until(lambda: reported == [{A.full: 1}, {B.full: 0}])
+        await eventually(lambda: reported == [{A.full: 1}, {B.full: 0}])
 
 
 async def test_an_error_that_may_pass_is_tried_again_another_is_reported() -> None:
     async with watched() as (broker, watches):
         failed: list[MagnetarError] = []
         watches.by_pattern("public/default", "x", lambda _: None, failed.append)
-        await until(lambda: len(broker.requests) == 1)
+        await eventually(lambda: len(broker.requests) == 1)
         broker.answers[-1].put_nowait(
             pb.WatchTopicsReply(error=pb.Error(code=pb.UNAVAILABLE, message="leaving"))
         )
-        await until(lambda: len(broker.requests) == 2)
+        await eventually(lambda: len(broker.requests) == 2)
         assert not failed
 
         broker.answers[-1].put_nowait(
             pb.WatchTopicsReply(error=to_error(InvalidArgument("no such pattern")))
         )
 
-        await until(lambda: len(failed) == 1)
+        await eventually(lambda: len(failed) == 1)
         assert isinstance(failed[0], InvalidArgument)
 
 
@@ -158,14 +158,14 @@ async def test_nothing_is_left_of_what_nobody_watches() -> None:
     async with watched() as (broker, watches):
         cancels = [watches.by_name(A, lambda _: None), watches.by_name(A, lambda _: None)]
         cancels.append(watches.by_pattern("public/default", "x", lambda _: None, print))
-        await until(lambda: broker.open_streams == 2)
+        await eventually(lambda: broker.open_streams == 2)
 
         for cancel in (*cancels, *cancels):
             cancel()
 
-        await until(lambda: broker.open_streams == 0)
+        await eventually(lambda: broker.open_streams == 0)
         watches.by_name(A, lambda _: None)
-        await until(lambda: broker.open_streams == 1)
+        await eventually(lambda: broker.open_streams == 1)
 
 
 async def test_a_broker_that_cannot_notify_is_queried_on_demand(
@@ -176,7 +176,7 @@ async def test_a_broker_that_cannot_notify_is_queried_on_demand(
         watches.by_name(A, lambda _: None)
         watches.by_pattern("public/default", "x", lambda _: None, failed.append)
 
-        await until(lambda: len(failed) == 1 and bool(caplog.records))
+        await eventually(lambda: len(failed) == 1 and bool(caplog.records))
 
         assert isinstance(failed[0], NotSupported)
         assert "cannot watch the topics" in caplog.text

@@ -24,8 +24,9 @@ from magnetar.receiving.consumer import TopicConsumer
 from magnetar.topic import TopicName
 from metadata.tenants import NamespaceRecord, NamespaceRepository
 from tests.broker.served import served
-from tests.broker.world import settle, until
+from tests.broker.world import settle
 from tests.client.partitioned import TIMEOUT_MS, Place, data, place, received
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 ORDERS = "persistent://public/default/orders-.*"
@@ -134,7 +135,7 @@ async def test_a_topic_that_is_deleted_is_dropped_without_an_error(here: Place) 
     message = await consumer.receive(TIMEOUT_MS)
 
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
-    await until(lambda: consumer.topics == [full("orders-eu")])
+    await eventually(lambda: consumer.topics == [full("orders-eu")])
     await consumer.acknowledge(message)
     await publish(here, "orders-eu", b"more")
 
@@ -194,9 +195,9 @@ async def test_a_topic_is_not_made_again_by_those_who_follow_it(here: Place) -> 
 
     link._stream.close()  # so that it opens another one just then
     await here.broker.node.broker.lifecycle.delete(full("orders-eu"), force=True)
-    await until(lambda: link.closed)
+    await eventually(lambda: link.closed)
 
-    await until(lambda: consumer.topics == [])
+    await eventually(lambda: consumer.topics == [])
     assert await here.catalog.list_topics("public", "default") == []
 
 
@@ -208,7 +209,7 @@ async def test_a_message_of_a_topic_that_is_gone_is_settled_by_that(here: Place)
     )
     message = await consumer.receive(TIMEOUT_MS)
     await here.catalog.close_partitions(TopicName.parse("orders-us"))
-    await until(lambda: consumer.topics == [])
+    await eventually(lambda: consumer.topics == [])
 
     await consumer.acknowledge(message)
     await consumer.acknowledge_many([message])
@@ -283,10 +284,10 @@ async def test_no_subscription_is_left_on_a_topic_that_comes_during_the_unsubscr
     for bookie in bookies:
         bookie.held = True
     unsubscribing = asyncio.create_task(consumer.unsubscribe())
-    await until(lambda: any(bookie.waiting for bookie in bookies))
+    await eventually(lambda: any(bookie.waiting for bookie in bookies))
     held = sum(len(bookie.waiting) for bookie in bookies)
     await here.create("orders-b")
-    await until(lambda: sum(len(bookie.waiting) for bookie in bookies) > held)
+    await eventually(lambda: sum(len(bookie.waiting) for bookie in bookies) > held)
 
     for bookie in bookies:
         bookie.release()
@@ -309,12 +310,12 @@ async def test_a_topic_that_opens_meanwhile_is_paused_and_resumed_with_the_other
     for bookie in bookies:
         bookie.held = True
     await here.create("orders-eu")
-    await until(lambda: any(bookie.waiting for bookie in bookies))
+    await eventually(lambda: any(bookie.waiting for bookie in bookies))
 
     getattr(consumer, first)()
     for bookie in bookies:
         bookie.release()
-    await until(lambda: bool(consumer.topics))
+    await eventually(lambda: bool(consumer.topics))
     await publish(here, "orders-eu", b"eu")
 
     if first == "pause":
@@ -344,7 +345,7 @@ async def test_the_end_of_the_last_topic_ends_the_consumer(here: Place) -> None:
         with pytest.raises(SubscriptionNotFound, match="many-partition-1"):
             await consumer.receive(TIMEOUT_MS)
     assert consumer.closed
-    await until(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
+    await eventually(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
     await consumer.close()
 
 
@@ -358,7 +359,7 @@ async def test_a_handler_goes_on_when_one_of_its_topics_fails(here: Place) -> No
     await here.client.start_listeners()
     (listener,) = here.client._all_listeners()._bound
     await end_sessions(here, "a")
-    await until(lambda: listener.consumer.topics == [full("b")])  # type: ignore[union-attr]
+    await eventually(lambda: listener.consumer.topics == [full("b")])  # type: ignore[union-attr]
     await publish(here, "b", b"b")
 
     async with asyncio.timeout(5):
@@ -389,7 +390,7 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
                 subscription_name="s", pattern=ORDERS, initial_position=EARLIEST
             )
             brokers = (here.broker, second)
-            await until(
+            await eventually(
                 lambda: sum(one.node.broker.parts.topic_watches.watchers for one in brokers) == 1
             )
             watched, other = sorted(
@@ -397,7 +398,7 @@ async def test_following_goes_on_at_another_broker(here: Place) -> None:
             )
             # It sends its watchers away, and goes on serving topics.
             watched.node.broker.parts.topic_watches.stop()
-            await until(lambda: other.node.broker.parts.topic_watches.watchers == 1)
+            await eventually(lambda: other.node.broker.parts.topic_watches.watchers == 1)
 
             await other.node.broker.catalog.create_topic(TopicName.parse("orders-x"))
             async with await client.create_producer("orders-x") as producer:
@@ -444,7 +445,9 @@ async def test_a_list_opens_wholly_or_not_at_all(here: Place) -> None:
         await here.client.subscribe(["a", "public/strict/x", "b"], "s")
 
     topics = here.broker.node.broker.registry.all()
-    await until(lambda: not any(one.consumers for topic in topics for one in topic.subscriptions()))
+    await eventually(
+        lambda: not any(one.consumers for topic in topics for one in topic.subscriptions())
+    )
 
 
 async def test_closing_while_a_topic_opens_leaves_no_task(here: Place) -> None:
@@ -460,7 +463,7 @@ async def test_closing_while_a_topic_opens_leaves_no_task(here: Place) -> None:
         await consumer.close()
         await asyncio.gather(creating, return_exceptions=True)
 
-    await until(lambda: len(asyncio.all_tasks()) <= before + 1)
+    await eventually(lambda: len(asyncio.all_tasks()) <= before + 1)
 
 
 @pytest.mark.parametrize(

@@ -24,8 +24,9 @@ from magnetar.many_topics.multi_topic_reader import MultiTopicReader
 from magnetar.murmur3 import murmur3_32
 from magnetar.receiving.reader import Reader
 from magnetar.topic import TopicName
-from tests.broker.world import settle, until
+from tests.broker.world import settle
 from tests.client.partitioned import TIMEOUT_MS, Place, data, place, received
+from tests.support.waiting import eventually
 
 ORDERS = TopicName.parse("orders")
 EARLIEST = InitialPosition.Earliest
@@ -139,10 +140,10 @@ async def test_a_quiet_partition_is_not_starved(here: Place) -> None:
     consumer = await here.client.subscribe("orders", "s", initial_position=EARLIEST)
     async with await here.client.create_producer(partition(0)) as busy:
         await busy.send_many([b"busy"] * 20_000)
-    await until(lambda: consumer._members.links[partition(0)].ready_messages > 500)  # type: ignore[attr-defined]
+    await eventually(lambda: consumer._members.links[partition(0)].ready_messages > 500)  # type: ignore[attr-defined]
     async with await here.client.create_producer(partition(3)) as quiet:
         await quiet.send(b"quiet")
-    await until(lambda: consumer._members.links[partition(3)].ready_messages > 0)  # type: ignore[attr-defined]
+    await eventually(lambda: consumer._members.links[partition(3)].ready_messages > 0)  # type: ignore[attr-defined]
 
     places = data(await received(consumer, 100)).index(b"quiet")
 
@@ -182,7 +183,7 @@ async def test_new_partitions_are_consumed_from_their_first_message(here: Place)
     await here.catalog.grow_topic(ORDERS, 6)
     async with await here.client.create_producer(partition(5)) as early:
         await early.send(b"before anybody knew")
-    await until(lambda: producer.partitions == 6)
+    await eventually(lambda: producer.partitions == 6)
     await producer.send_many([b"x"] * 6_000)
 
     messages = await received(consumer, 6_001)
@@ -225,7 +226,7 @@ async def test_an_exclusive_subscription_has_one_consumer_and_leaves_nothing_ope
         await here.client.subscribe("orders", "s")
 
     topics = here.broker.node.broker.registry.all()
-    await until(
+    await eventually(
         lambda: sum(len(one.consumers) for topic in topics for one in topic.subscriptions()) == 1
     )
     assert here.broker.node.broker.parts.topic_watches.watchers == 0
@@ -264,7 +265,7 @@ async def test_one_budget_is_fetched_ahead(here: Place, size: int | None) -> Non
         consumer_type=ConsumerType.Shared,
         receiver_queue_size=size,
     )
-    await until(lambda: alone._queue.count > 0)  # type: ignore[attr-defined]
+    await eventually(lambda: alone._queue.count > 0)  # type: ignore[attr-defined]
     await settle(1_000)
 
     links = consumer._members.links.values()  # type: ignore[attr-defined]
@@ -302,7 +303,7 @@ async def test_pausing_holds_for_all_and_for_what_comes_later(here: Place) -> No
     )
     consumer.pause()
     await here.catalog.grow_topic(ORDERS, 5)
-    await until(lambda: len(consumer.topics) == 5)
+    await eventually(lambda: len(consumer.topics) == 5)
     async with await here.client.create_producer(partition(4)) as producer:
         await producer.send(b"late")
 
@@ -336,7 +337,7 @@ async def test_closing_ends_everything(here: Place) -> None:
     for ask in (consumer.unsubscribe, consumer.last_message_ids, consumer.receive):
         with pytest.raises(AlreadyClosed):
             await ask()  # type: ignore[operator]
-    await until(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
+    await eventually(lambda: here.broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 async def test_unsubscribing_deletes_the_subscription_everywhere(here: Place) -> None:
@@ -385,7 +386,7 @@ async def test_failover_spreads_the_partitions_and_hands_them_over(here: Place) 
         links = members[name]._members.links.items()  # type: ignore[attr-defined]
         return [TopicName.parse(topic).partition for topic, link in links if link.is_active]
 
-    await until(lambda: (sorted(active("a")), sorted(active("b"))) == ([0, 2], [1, 3]))
+    await eventually(lambda: (sorted(active("a")), sorted(active("b"))) == ([0, 2], [1, 3]))
     await publish(here, 200)
     found = {name: [] for name in members}  # type: ignore[var-annotated]
     while sum(map(len, found.values())) < 200:
@@ -396,7 +397,7 @@ async def test_failover_spreads_the_partitions_and_hands_them_over(here: Place) 
         await members[name].acknowledge_many(messages)
 
     await members["a"].close()
-    await until(lambda: sorted(active("b")) == [0, 1, 2, 3])
+    await eventually(lambda: sorted(active("b")) == [0, 1, 2, 3])
     await publish(here, 100, first=200)
     assert len(await received(members["b"], 100)) == 100
     assert ("a", True) in told and ("a", False) in told and ("b", True) in told

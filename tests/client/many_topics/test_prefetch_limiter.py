@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from tests.client.partitioned import Place, data, place, received
+from tests.support.waiting import eventually
 
 PARTITIONS = 10
 JOBS = [b"%d" % number for number in range(30)]
@@ -47,9 +47,7 @@ async def test_one_job_waits_and_the_rest_is_for_others() -> None:
     async with place() as made, Client(made.broker.url) as other:
         await publish(made)
         first = await workers(made.client)
-        async with asyncio.timeout(5):
-            while await out(made) != 1:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: out(made), 1, timeout_s=5)
 
         second = await workers(other)
         rest = await received(second, len(JOBS) - 1)
@@ -95,15 +93,15 @@ async def test_a_job_that_waited_when_its_link_was_cut_comes_again() -> None:
         await producer.send_many(JOBS)  # in turn to each partition
         consumer: Any = await workers(made.client)
         links = consumer._members.links.values()
-        async with asyncio.timeout(5):
-            while await out(made) != 1 or any(one._queue._granted for one in links):
-                await asyncio.sleep(0.01)
+
+        async def has_settled() -> bool:
+            return await out(made) == 1 and (not any(one._queue._granted for one in links))
+
+        await eventually(has_settled, timeout_s=5)
         (waits,) = (one for one in links if one.ready_messages)
 
         before = waits._stream
         before.close()
-        async with asyncio.timeout(5):
-            while waits._stream in (None, before):
-                await asyncio.sleep(0.01)
+        await eventually(lambda: waits._stream not in (None, before), timeout_s=5)
 
         assert sorted(data(await received(consumer, len(JOBS)))) == sorted(JOBS)

@@ -22,6 +22,7 @@ from magnetar.receiving.consuming import Consumer
 from magnetar.wire import broker_pb2 as pb
 from tests.client.memory_broker import MemoryCluster
 from tests.client.waiting import set_operation_timeout
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -375,8 +376,7 @@ async def test_the_rest_of_a_batch_is_available_after_a_lost_link(
     for number in range(2):
         assert (await reader.read_next(5000)).data == numbered(3)[number]
         cluster.drop_links()
-        while reader._queue.count:
-            await asyncio.sleep(0)
+        await eventually(lambda: not reader._queue.count)
         reader._queue.paused = True  # the rest has not come again yet
 
         assert await reader.has_message_available()

@@ -11,7 +11,7 @@ from magnetar.entry import Columns, encode_batch
 from magnetar.receiving.failed_keys import FailedKeys
 from tests.client.memory_broker import MemoryCluster
 from tests.client.waiting import drain_group
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 KEYS = "abc"
@@ -92,7 +92,7 @@ async def test_it_fails_again_and_the_key_waits_again(
         consumer.negative_acknowledge(message)
         others = await drain(consumer, 0 if count else 20)
         assert [name for name in others if name[0] == "a"] == []
-        await until(lambda: bool(cluster.topic("t").subscriptions["s"].delayed))
+        await eventually(lambda: bool(cluster.topic("t").subscriptions["s"].delayed))
         cluster.topic("t").subscriptions["s"].release()
 
     assert await drain(consumer, 10) == of("a", range(10))

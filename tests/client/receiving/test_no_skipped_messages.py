@@ -26,7 +26,7 @@ from tests.broker.cluster.catalog.test_topic_subscriptions import (
     both_kinds,
     site,
 )
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ from magnetar.message import Message, ReceivedEntry
 from magnetar.receiving import poison_guard
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.runtime.clock import SystemClock
+from tests.support.waiting import eventually
 
 VIEW = EntryView(encode_batch("p", 0, [b"x"], publish_time_ms=1))
 
@@ -34,8 +35,7 @@ class Queue:
         self.broker_responds.set()
 
     async def wait_for_message(self) -> None:
-        while not self.waiting:
-            await asyncio.sleep(0.001)
+        await eventually(lambda: self.waiting)
 
     @property
     def on_last_chance(self) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from magnetar.sync import Client, Reader
+from tests.support.waiting import eventually_blocking
 
 
 def _read_all(reader: Reader) -> list[bytes]:
@@ -18,8 +19,7 @@ def _after_all(client: Client, topic: str) -> int:
     """A time at which every message of the topic is old."""
     messages = client.admin.messages
     since = 1 + max(messages.get(topic, last).append_timestamp for last in messages.last_ids(topic))
-    while time.time_ns() // 1_000_000 < since:
-        time.sleep(0.001)
+    eventually_blocking(lambda: time.time_ns() // 1000000 >= since)
     return since
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from magnetar import Client
 from magnetar.errors import InvalidArgument
-from tests.broker.peers.sites import eventually
 from tests.lifecycle.sites import Site, client_options
+from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
 

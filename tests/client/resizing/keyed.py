@@ -13,8 +13,8 @@ from broker.node import BrokerNode
 from magnetar import Client, Message
 from magnetar.errors import OperationTimeout
 from tests.broker.machine import Machine, machine
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import LIMITS as REPLICATING
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000

@@ -8,9 +8,9 @@ import aiohttp
 import pytest
 
 import magnetar.sync
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.rest.world import Rest
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, available
+from tests.support.waiting import eventually
 
 MESSAGING = "/messaging/v1/persistent/public/default/orders"
 

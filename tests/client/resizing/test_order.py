@@ -9,7 +9,6 @@ import pytest
 from broker.service.administration.local_operations import LocalOperations
 from magnetar import ConsumerType, InitialPosition
 from magnetar.murmur3 import murmur3_32
-from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import (
     TOPIC,
     WAIT_MS,
@@ -18,6 +17,7 @@ from tests.client.resizing.keyed import (
     partition,
     read,
 )
+from tests.support.waiting import eventually
 
 ORDERED = (ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.KeyShared)
 

@@ -9,8 +9,8 @@ import pytest
 from magnetar import CompressionType, ProducerAccessMode
 from magnetar.errors import InvalidArgument, ProducerBusy, ResourceInUse, TopicTerminated
 from magnetar.murmur3 import murmur3_32
-from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed, partition
+from tests.support.waiting import eventually
 
 
 async def resize_unnoticed(cluster, producer, partitions: int) -> None:

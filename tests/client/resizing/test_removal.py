@@ -12,7 +12,6 @@ from magnetar.errors import ConnectionFailed, PartitionNotFound
 from magnetar.murmur3 import murmur3_32
 from metadata.ledgers import LedgerRepository
 from metadata.topics import TopicRepository
-from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import (
     LIMITS,
     TOPIC,
@@ -22,6 +21,7 @@ from tests.client.resizing.keyed import (
     read,
     running_cluster,
 )
+from tests.support.waiting import eventually
 
 
 async def reason(cluster, number: int) -> str:

@@ -11,10 +11,10 @@ import pytest
 from broker.service.administration.resizing import Resizing
 from magnetar import Client
 from magnetar.errors import NotSupported
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication import clusters as sites
 from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, Traffic, consumed, partition
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
+from tests.support.waiting import eventually
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from magnetar.errors import BacklogQuotaExceeded, NotSupported, ProducerFenced, 
 from magnetar.interceptors import ProducerInterceptor
 from magnetar.sync import THREAD
 from tests.client.partitioned import place
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 FENCING = ProducerAccessMode.ExclusiveWithFencing
 
@@ -59,7 +59,7 @@ def test_the_end_of_a_blocking_with_block_reports_failed_messages(url):
         client.admin.topics.terminate("t")
         with pytest.raises(TopicTerminated), producer:
             tickets = producer.send_many([b"late"])
-            THREAD.run(until(tickets.done))
+            THREAD.run(eventually(tickets.done))
 
 
 async def test_awaiting_one_message_does_not_report_the_others_of_its_batch(client, cluster):

@@ -32,7 +32,8 @@ from magnetar.murmur3 import java_string_hash, murmur3_32
 from magnetar.sending.producer_core import ProducerLimits
 from magnetar.topic import TopicName
 from tests.broker.served import Served, served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 ORDERS = TopicName.parse("orders")
 
@@ -212,7 +213,7 @@ async def test_new_partitions_are_used_once_they_are_seen(client: Client, broker
     before = [(await producer.send(b"", partition_key=key)).partition for key in keys]
 
     await broker.node.broker.catalog.grow_topic(ORDERS, 12)
-    await until(lambda: producer.partitions == 12)
+    await eventually(lambda: producer.partitions == 12)
 
     after = [(await producer.send(b"", partition_key=key)).partition for key in keys]
     assert before == [murmur3_32(key) % 8 for key in keys]
@@ -270,7 +271,7 @@ async def test_closing_flushes_and_ends_everything(client: Client, broker: Serve
         await producer.send_many([b"x"])
     with pytest.raises(AlreadyClosed):
         await producer.ready()
-    await until(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
+    await eventually(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 async def test_a_partition_alone_is_a_topic_like_any_other(client: Client) -> None:
@@ -313,7 +314,7 @@ async def test_a_topic_that_cannot_be_opened_leaves_nothing_open(
         await partitioned(client)
 
     topics = broker.node.broker.registry.all()
-    await until(lambda: sum(len(one.publishing.producers) for one in topics) == 1)
+    await eventually(lambda: sum(len(one.publishing.producers) for one in topics) == 1)
     assert not held.closed
     async with Client("magnetar://127.0.0.1:1", operation_timeout_seconds=0.2) as lost:
         with pytest.raises(ConnectionFailed):
@@ -325,7 +326,7 @@ async def test_watches_of_many_producers_share_one_stream(client: Client, broker
         await broker.node.broker.catalog.create_topic(TopicName.parse(f"t{number}"), 2)
     producers = [await client.create_producer(f"t{number}") for number in range(5)]
     watches = broker.node.broker.parts.topic_watches
-    await until(
+    await eventually(
         lambda: any(
             len(one.names) == 5 for watch in watches._namespaces.values() for one in watch.watchers
         )
@@ -333,7 +334,7 @@ async def test_watches_of_many_producers_share_one_stream(client: Client, broker
 
     assert watches.watchers == 1
     await broker.node.broker.catalog.grow_topic(TopicName.parse("t4"), 3)
-    await until(lambda: producers[4].partitions == 3)
+    await eventually(lambda: producers[4].partitions == 3)
     assert producers[0].partitions == 2
 
 

@@ -26,6 +26,7 @@ from magnetar.errors import (
 from magnetar.message_id import MessageId
 from tests.client.memory_broker import MemoryCluster
 from tests.client.waiting import set_operation_timeout
+from tests.support.waiting import eventually
 
 
 def numbered(count: int) -> list[bytes]:
@@ -342,8 +343,7 @@ async def test_flush_does_not_repeat_what_a_ticket_reported(
     cluster.receipts.extend(["NOT_SUPPORTED"] * 2)
     producer = await client.create_producer("t", batching_enabled=False)
     told, untold = producer.send(b"told"), producer.send(b"untold")
-    while not untold.done():  # both are settled before anybody asks
-        await asyncio.sleep(0)
+    await eventually(lambda: untold.done())  # both are settled before anybody asks
 
     with pytest.raises(NotSupported):
         await told

@@ -16,7 +16,7 @@ from metadata.levels import REPLICATION
 from tests.broker.records import decode
 from tests.client.partitioned import place
 from tests.client.sending.test_producer_core import opened
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/t"
 LINES = [b"%d" % number for number in range(600)]
@@ -163,7 +163,7 @@ async def test_growth_during_an_import_does_not_change_its_partitions(caplog):
         repeatable = await here.client.create_producer("t", "import", **REPEATABLE)
         ordinary = await here.client.create_producer("t", "service")
         await here.catalog.grow_topic(name, 3)
-        await until(lambda: repeatable.partitions == ordinary.partitions == 3)
+        await eventually(lambda: repeatable.partitions == ordinary.partitions == 3)
 
         for producer, used in ((repeatable, {0, 1}), (ordinary, {0, 1, 2})):
             assert {one.partition for one in await (await producer.send_many(LINES))} == used

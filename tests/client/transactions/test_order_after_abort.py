@@ -8,7 +8,7 @@ from magnetar import ConsumerType
 from magnetar.errors import TransactionAborted, TransactionConflict
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, fill, received
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 PAYLOADS = [b"a", b"b", b"c", b"d", b"e", b"f"]
 
@@ -95,7 +95,7 @@ async def test_a_key_stays_in_order_in_a_partitioned_topic(cluster, kind, how):
     if how != "unsent":
         await result
     if how == "timeout":
-        await until(lambda: link.ready_messages == 2)
+        await eventually(lambda: link.ready_messages == 2)
         await transaction._calls.end(commit=False)
         await link.last_message_id()
     else:

@@ -14,11 +14,11 @@ from magnetar import (
 )
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, prepare
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.pulsar import test_chunks as chunks
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill
+from tests.support.waiting import eventually
 
 
 async def found_by_search(client, topic):

@@ -20,7 +20,7 @@ from magnetar.wire.multiplex import (
     WINDOW_BYTES,
     Multiplexer,
 )
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 
 @given(st.lists(st.binary(max_size=300), max_size=20))
@@ -139,7 +139,7 @@ async def test_a_handler_keeps_the_order_and_the_window_and_its_error_goes_to_th
         await settle()
         for payload in payloads:
             await one.streams[0].write(payload)
-        await until(lambda: len(seen) == len(payloads))
+        await eventually(lambda: len(seen) == len(payloads))
         await settle()
         for stream_id, payload in [(0, b"bad"), (0, b"later"), (1, b"other")]:
             await one.streams[stream_id].write(payload)
@@ -169,7 +169,7 @@ async def test_a_stream_that_is_not_read_stops_at_its_window_and_holds_up_no_oth
     async with connected(2) as (one, other, _):
         paused, payloads = other.streams[0], [bytes(size)] * (3 * WINDOW_BYTES // (size + 64))
         writing = asyncio.create_task(write_all(one.streams[0], payloads))
-        await until(lambda: paused._receive_window <= 0)
+        await eventually(lambda: paused._receive_window <= 0)
 
         await one.streams[1].write(b"passes")
 
@@ -235,7 +235,7 @@ async def test_busy_streams_take_turns_and_a_small_payload_passes_them():
         *busy, quiet = one.streams.values()
         receivers = [*other.streams.values()]
         writing = asyncio.gather(*(write_all(stream, [bytes(200_000)] * 3) for stream in busy))
-        await until(lambda: len(sent) >= 2)
+        await eventually(lambda: len(sent) >= 2)
         before = len(sent)
 
         await quiet.write(b"receipt")

@@ -19,6 +19,7 @@ from magnetar.sending.producer_core import ProducerCore
 from magnetar.testing import wait_until_drained
 from magnetar.worker.monitoring import page
 from tests.client.worker.conftest import read_all
+from tests.support.waiting import eventually
 
 
 @dataclass
@@ -262,9 +263,7 @@ def test_an_input_waits_until_its_output_can_be_stored(url, client, topic, caplo
 
     async def run():
         async with app.running(url) as own:
-            async with asyncio.timeout(30):
-                while "cannot publish a result" not in caplog.text:
-                    await asyncio.sleep(0.01)
+            await eventually(lambda: "cannot publish a result" in caplog.text)
             with pytest.raises(OperationTimeout, match="the backlog is 1"):
                 await wait_until_drained(own, topic, "s", timeout_s=0)
             await own.admin.topics.delete(out, force=True)

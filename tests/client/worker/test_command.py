@@ -7,7 +7,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from pathlib import Path
@@ -19,6 +18,7 @@ from demo.cluster import ProcessCluster
 from magnetar.sync import THREAD, Client
 from magnetar.testing import wait_until_drained
 from tests.client.worker.conftest import read_all
+from tests.support.waiting import WaitTimeout, eventually_blocking
 
 LIMIT_S = 90
 JOBS = """
@@ -94,11 +94,11 @@ class Folder:
         return [pid for name, pid in self.events("hook") if name == hook]
 
     def until(self, condition):
-        deadline_s = time.monotonic() + LIMIT_S
-        while not (found := condition()):
-            assert time.monotonic() < deadline_s, self.log
-            time.sleep(0.01)
-        return found
+        try:
+            return eventually_blocking(condition, timeout_s=LIMIT_S)
+        except WaitTimeout as timeout:
+            timeout.add_note(self.log)
+            raise
 
 
 @pytest.fixture

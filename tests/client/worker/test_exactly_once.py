@@ -16,11 +16,11 @@ from magnetar.sync import THREAD, Client
 from magnetar.testing import wait_until_drained
 from magnetar.transactions.transaction import Transaction
 from magnetar.worker.outputs import Publisher
-from tests.broker.peers.sites import eventually
 from tests.client.transactions.conftest import before_call
 from tests.client.worker.conftest import read_all
 from tests.client.worker.test_app import drain
 from tests.client.worker.test_command import LIMIT_S, Folder, fill
+from tests.support.waiting import eventually
 
 FUNCTION = """
 import asyncio, itertools, os, signal
@@ -83,13 +83,6 @@ def copying(topic, **options):
         return number
 
     return app
-
-
-async def until(condition):
-    async def holds():
-        return condition()
-
-    await eventually(holds)
 
 
 @pytest.mark.extended
@@ -167,13 +160,13 @@ def test_an_input_that_is_redelivered_while_it_waits_has_one_result(
     fill(client, topic, 2)
 
     async def hold(_call):
-        await until(lambda: calls[1] == 2)
+        await eventually(lambda: calls[1] == 2)
 
     @app.function(topic, "s", output=f"{topic}-out", exactly_once=True)
     async def copy(number: int, message: Message):
         if number == 1 and not calls[1]:
             listener = app._listeners[0][1]
-            await until(lambda: listener._in_transaction)
+            await eventually(lambda: listener._in_transaction)
             listener.consumer.negative_acknowledge(message, 0)  # as an acknowledgement timeout
         calls[number] += 1
         return number
@@ -194,7 +187,7 @@ def test_inputs_do_not_fail_while_results_are_refused(url, client, topic, caplog
             await wait_until_drained(own, topic, "s")
             await own.admin.topics.terminate(out)
             await asyncio.to_thread(fill, client, topic, 40)
-            await until(lambda: "cannot publish a result" in caplog.text)
+            await eventually(lambda: "cannot publish a result" in caplog.text)
             await own.admin.topics.delete(out, force=True)
             await wait_until_drained(own, topic, "s")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from dataclasses import fields, is_dataclass
 from typing import Any
@@ -15,6 +15,7 @@ from broker.protocols.kafka.messages import cluster, topics
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.broker.protocols.kafka.test_scram_login import log_in
 from tests.differential.subject import Observation, Server
+from tests.support.waiting import eventually
 
 USER, PASSWORD = "app", "a password of the test"
 """The user who has only the rights that the steps grant."""
@@ -113,7 +114,7 @@ class Session:
             self._barriers += 1
             configs = topics.NewConfigs(2, name, [topics.Config(key, str(self._barriers))])
             await self.ask(topics.AlterConfigsRequest([configs]))
-            await until(is_applied)
+            await eventually(is_applied)
 
     async def topic_id(self, label: str) -> bytes:
         """Return the id of a topic, or one that no topic has."""
@@ -180,12 +181,3 @@ def codes_in(value: Any) -> Iterator[int]:
         for one in fields(value):
             found = getattr(value, one.name)
             yield from [found] if one.name == "error" else codes_in(found)
-
-
-async def until(condition: Callable[[], Awaitable[object]]) -> None:
-    """Wait for a condition. Raises TimeoutError."""
-    for _ in range(MAX_POLLS):
-        if await condition():
-            return
-        await asyncio.sleep(POLL_S)
-    raise TimeoutError

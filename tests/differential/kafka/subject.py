@@ -31,6 +31,7 @@ from tests.differential.kafka.steps import (  # noqa: F401 (they register their 
 from tests.differential.kafka.steps.registry import ACTIONS, TOPICS, Chance, step_of
 from tests.differential.standalone import running_magnetar
 from tests.differential.subject import Observation, Server, Step, Subject
+from tests.support.waiting import WaitTimeout
 
 STEPS = 50
 AREAS = sorted({one.area for one in ACTIONS.values()} - {"cleanup"})
@@ -103,7 +104,7 @@ async def _observe(session: Session, do: str, is_limited: bool = False, **argume
         return await ACTIONS[do].run(session, **arguments)
     except ConnectionError:
         return {"error": "the connection was closed"}
-    except TimeoutError:
+    except (TimeoutError, WaitTimeout):
         return {"error": "no response"}
     except (AssertionError, LookupError, ValueError) as error:  # it differs, even if both fail
         return {"error": f"the step failed at {session.server.address}: {error!r}"}

@@ -26,6 +26,7 @@ from tests.broker.protocols.kafka.test_security import SALES, node
 from tests.interop.kafka_clients.failures import Brokers
 from tests.interop.kafka_clients.programs import connect_jars
 from tests.interop.kafka_clients.test_scram import MODULE
+from tests.support.waiting import eventually_blocking
 
 __all__ = ["made", "node"]
 
@@ -93,13 +94,15 @@ class Connect:
             return json.load(response)
 
     def until(self, condition) -> None:
-        deadline_s = time.monotonic() + WAIT_S
-        while not condition():
-            is_alive = all(one.alive for one in self.workers.values())
-            assert is_alive and time.monotonic() < deadline_s, "\n".join(
-                one.log_end(6_000) for one in self.workers.values()
-            )
-            time.sleep(0.2)
+        def require_workers() -> None:
+            assert all(worker.alive for worker in self.workers.values())
+
+        try:
+            eventually_blocking(condition, timeout_s=WAIT_S, pause_s=0.2, between=require_workers)
+        except AssertionError as failure:
+            for worker in self.workers.values():
+                failure.add_note(worker.log_end(6_000))
+            raise
 
     def create_connectors(self) -> None:
         source = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +17,7 @@ from demo.ports import LOOPBACK
 from tests import certificates
 from tests.interop import rest
 from tests.interop.go_suite import servers
+from tests.support.waiting import eventually_blocking
 
 PATIENCE_S: Final = 60
 
@@ -77,7 +78,11 @@ class Deployment:
     def compact(self, topic: str) -> None:
         path = f"{_path(topic)}/compaction"
         self._admin("PUT", path)
-        _until(lambda: self._admin("GET", path)["status"] != "RUNNING")
+        eventually_blocking(
+            lambda: self._admin("GET", path)["status"] != "RUNNING",
+            timeout_s=PATIENCE_S,
+            pause_s=0.1,
+        )
         assert self._admin("GET", path)["status"] == "SUCCESS"
 
     def hand_off(self, topic: str) -> None:
@@ -87,8 +92,14 @@ class Deployment:
             return
         drain = f"brokers/{(owner := self._owner(topic))}/drain"
         try:
-            _until(lambda: not self._admin("POST", drain)["topicsLeft"])
-            _until(lambda: self._owner(topic) != owner)
+            eventually_blocking(
+                lambda: not self._admin("POST", drain)["topicsLeft"],
+                timeout_s=PATIENCE_S,
+                pause_s=0.1,
+            )
+            eventually_blocking(
+                lambda: self._owner(topic) != owner, timeout_s=PATIENCE_S, pause_s=0.1
+            )
         finally:
             self._admin("DELETE", drain)
 
@@ -109,13 +120,6 @@ class Deployment:
 
 def _path(topic: str) -> str:
     return topic.replace("://", "/")
-
-
-def _until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline_s, "the condition did not come true"
-        time.sleep(0.1)
 
 
 @contextmanager

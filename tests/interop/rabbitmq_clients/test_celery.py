@@ -7,7 +7,6 @@ import os
 import secrets
 import signal
 import sys
-import time
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -18,6 +17,7 @@ import pytest
 from bench.peers.servers import start_server, start_zookeeper
 from demo.cluster import ProcessCluster, tree_environment
 from tests.interop.rabbitmq_clients import celery_app
+from tests.support.waiting import eventually_blocking
 
 pytestmark = [
     pytest.mark.timeout(300),
@@ -53,13 +53,6 @@ def start_worker(stack: ExitStack, log: Path, processes: int, **variables: str):
 
 def noted(path: Path) -> list[int]:
     return [*map(int, path.read_text().split("\n")[:-1])] if path.exists() else []
-
-
-def until(condition, limit_s: float = WAIT_S) -> None:
-    deadline_s = time.monotonic() + limit_s
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
 
 
 @pytest.fixture(scope="module")
@@ -131,7 +124,9 @@ def test_urgent_tasks_run_first(urls, tmp_path):
             app.tasks["note"].apply_async([str(path), one], priority=one)
         log = tmp_path / "urgent.log"
         start_worker(stack, log, 1, AMQP_URL=urls[1], SETTINGS=json.dumps(settings))
-        until(lambda: len(noted(path)) == len(priorities))
+        eventually_blocking(
+            lambda: len(noted(path)) == len(priorities), timeout_s=WAIT_S, pause_s=0.1
+        )
 
     assert noted(path) == sorted(priorities, reverse=True)
 
@@ -166,7 +161,7 @@ def test_all_tasks_complete_while_processes_are_killed(deployment, tmp_path, mon
             app.tasks["note"].delay(str(path), number)
             if number in failures:
                 failures[number]()
-        until(lambda: len(set(noted(path))) == TASKS, 600)
+        eventually_blocking(lambda: len(set(noted(path))) == TASKS, timeout_s=600, pause_s=0.1)
 
         print(f"{TASKS:,} tasks ran {len(noted(path)):,} times")
         assert app.tasks["tasks.add"].delay(3, 4).get(WAIT_S) == 7

@@ -3,7 +3,6 @@
 import json
 import os
 import sys
-import time
 from base64 import b64encode
 from contextlib import ExitStack
 from urllib.parse import quote, urlsplit
@@ -16,6 +15,7 @@ from bench.peers.servers import run_tool, start_server, wait_for_port
 from demo.ports import LOOPBACK, free_port
 from demo.processes import ProcessFailed
 from tests.interop.rabbitmq_clients import programs
+from tests.support.waiting import eventually_blocking
 
 WAIT_S = 30
 
@@ -24,14 +24,6 @@ def get(url: str):
     login = {"Authorization": f"Basic {b64encode(b'guest:guest').decode()}"}
     with urlopen(Request(url, headers=login), timeout=WAIT_S) as response:
         return json.load(response)
-
-
-def until(find, expected) -> None:
-    """RabbitMQ updates its figures every five seconds."""
-    deadline_s = time.monotonic() + WAIT_S
-    while (found := find()) != expected and time.monotonic() < deadline_s:
-        time.sleep(0.2)
-    assert found == expected
 
 
 @pytest.fixture(scope="module")
@@ -47,7 +39,11 @@ def busy(managed):
                 channel.basic_publish("", name, b"job")
             channel.basic_consume(name, lambda *_: None, consumer_tag=f"worker-of-{name}")
         queues = f"{managed.http_url}/api/queues/%2F?page=1&name=celery"
-        until(lambda: [x.get("messages_unacknowledged") for x in get(queues)["items"]], [1, 1])
+        eventually_blocking(
+            lambda: [x.get("messages_unacknowledged") for x in get(queues)["items"]],
+            [1, 1],
+            pause_s=0.2,
+        )
         yield
         for name in ("celery", "celery-2"):
             channel.queue_delete(name)

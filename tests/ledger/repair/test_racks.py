@@ -16,8 +16,9 @@ from ledger.wire import Status
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration
 from server.tools.health import health
-from tests.ledger.cluster import cluster, until
+from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, written
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -31,7 +32,7 @@ async def add_bookie(world, racks):
     await world.register("d")
     for name, rack in zip("abcd", racks, strict=True):
         await world.repository.update(replace(world.directory.get(name), rack=rack))
-    await until(lambda: [world.directory.get(name).rack for name in "abcd"] == [*racks])
+    await eventually(lambda: [world.directory.get(name).rack for name in "abcd"] == [*racks])
     return await repair_parts(world)
 
 

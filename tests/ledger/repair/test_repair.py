@@ -9,8 +9,9 @@ from ledger.ensemble_change import marked_under_replicated
 from ledger.repair.copying import RepairIncomplete
 from ledger.wire import Status
 from metadata.ledgers import LedgerState
-from tests.ledger.cluster import append, cluster, read_all, until
+from tests.ledger.cluster import append, cluster, read_all
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
+from tests.support.waiting import eventually
 
 ALL = list(range(10))
 
@@ -155,7 +156,7 @@ async def test_a_live_owner_rolls_its_ledger_and_is_not_fenced(world, parts):
 
     with pytest.raises(RepairIncomplete, match="owner"):
         await parts.repairer.repair(ledger.ledger_id)
-    await until(lambda: log.record.ledgers[0].entries == 1)
+    await eventually(lambda: log.record.ledgers[0].entries == 1)
 
     assert spare in (await parts.repairer.repair(ledger.ledger_id)).bookies
     await append(log, b"after")

@@ -12,7 +12,7 @@ from tests.lifecycle.model import BY_PATTERN, Subscription
 from tests.lifecycle.sites import ROOT_TOKEN
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.registry import open_subscriptions, step
-from tests.lifecycle.verdict import MANUAL, eventually, listed, require, until
+from tests.lifecycle.verdict import MANUAL, listed, repeat_check, require, require_eventually
 from tests.lifecycle.workers import Stream, Worker
 from tests.lifecycle.world import World, full, number_of
 
@@ -54,9 +54,9 @@ async def process_in_transactions(world: World, subscription: Subscription) -> N
             if is_committed is None:
                 break
             aborted += inputs
-        await eventually(lambda: check_backlog(world, subscription))
+        await repeat_check(lambda: check_backlog(world, subscription))
     await world.leave([worker])
-    await eventually(lambda: check_backlog(world, subscription))
+    await repeat_check(lambda: check_backlog(world, subscription))
     require(not overtaking, MANUAL, f"after an abort in {subscription}, {', '.join(overtaking)}")
 
 
@@ -83,7 +83,7 @@ async def _receive(world: World, subscription: Subscription, worker: Worker) -> 
             await check_dead_letters(world, subscription)
         return bool(worker.unacknowledged or not subscription.owed)
 
-    await until(has_messages, f"{worker} gets one of {listed(subscription.owed)}")
+    await require_eventually(has_messages, f"{worker} gets one of {listed(subscription.owed)}")
     inputs = [*worker.unacknowledged]
     world.take(worker, inputs)
     return inputs

@@ -10,7 +10,7 @@ from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.mqtt import check_displays
 from tests.lifecycle.steps.registry import open_topics, step
 from tests.lifecycle.steps.restoring import restorable, restore
-from tests.lifecycle.verdict import MANUAL, require, until
+from tests.lifecycle.verdict import MANUAL, require, require_eventually
 from tests.lifecycle.world import Backup, World
 
 ROUNDS = 4
@@ -40,7 +40,7 @@ async def _back_up(site: Site, full: bool, keep: int) -> str:
     async def has_ended() -> bool:
         return (await site.admin.backups.status()).latest.has_ended
 
-    await until(has_ended, f"the backup of {site} ends")
+    await require_eventually(has_ended, f"the backup of {site} ends")
     result = (await site.admin.backups.status()).latest
     require((result.state, result.error) == ("complete", ""), MANUAL, f"the backup is {result}")
     return started.backup_id

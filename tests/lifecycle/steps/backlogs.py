@@ -10,7 +10,15 @@ from tests.lifecycle.checks import ALL, check_topic, filter_at, missing_at
 from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.publishing import until_due
 from tests.lifecycle.steps.registry import step, subscriptions, topics
-from tests.lifecycle.verdict import LOST, MANUAL, Violation, eventually, listed, require, until
+from tests.lifecycle.verdict import (
+    LOST,
+    MANUAL,
+    Violation,
+    listed,
+    repeat_check,
+    require,
+    require_eventually,
+)
 from tests.lifecycle.workers import Puller
 from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, World, full, number_of, path
 
@@ -64,7 +72,7 @@ async def delete_subscription(world: World, subscription: Subscription) -> None:
                 return False
             return subscription.name not in names
 
-        await until(is_replicated, f"{subscription} is deleted at the standby too")
+        await require_eventually(is_replicated, f"{subscription} is deleted at the standby too")
     elif world.standby:
         subscription.topic.inherited.add(subscription.name)
 
@@ -78,7 +86,7 @@ async def once_unused(delete: Callable[[], Awaitable[None]]) -> None:
         except ResourceInUse as error:
             raise Violation(MANUAL, f"still in use after all have left: {error}") from None
 
-    await eventually(attempt)
+    await repeat_check(attempt)
 
 
 @step(2, subscriptions)
@@ -167,7 +175,7 @@ async def expire(world: World, namespace: str) -> None:
         async def has_expired(subscription: Subscription = subscription) -> bool:
             return not await world.admin.subscriptions.peek(*path(subscription))
 
-        await until(has_expired, f"the backlog of {subscription} has expired")
+        await require_eventually(has_expired, f"the backlog of {subscription} has expired")
         subscription.owed.clear()
     await world.admin.policies.set({"message_ttl_ms": None}, namespace=namespace)
     for topic in topics(world):

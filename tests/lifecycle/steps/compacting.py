@@ -9,7 +9,7 @@ from tests.lifecycle.model import Topic
 from tests.lifecycle.reading import read_all
 from tests.lifecycle.steps.publishing import until_due
 from tests.lifecycle.steps.registry import step, topics
-from tests.lifecycle.verdict import LOST, MANUAL, require, until
+from tests.lifecycle.verdict import LOST, MANUAL, require, require_eventually
 from tests.lifecycle.world import World, full, number_of
 
 
@@ -26,7 +26,7 @@ async def compact_and_wait(world: World, topic: Topic | Log) -> TopicStats:
         state = (await world.admin.topics.stats(full(topic))).compaction
         return state is None or state.status in ("SUCCESS", "NOT_RUN")
 
-    await until(has_ended, f"{topic} is compacted")
+    await require_eventually(has_ended, f"{topic} is compacted")
     return await world.admin.topics.stats(full(topic))
 
 

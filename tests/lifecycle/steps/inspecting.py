@@ -6,7 +6,7 @@ from magnetar.topic import TopicName
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import COLOURS, Subscription, Topic, colour_of
 from tests.lifecycle.steps.registry import step, subscriptions, topics
-from tests.lifecycle.verdict import LOST, MANUAL, eventually, listed, require
+from tests.lifecycle.verdict import LOST, MANUAL, listed, repeat_check, require
 from tests.lifecycle.world import World, full, number_of
 
 
@@ -30,7 +30,7 @@ async def search(world: World, topic: Topic) -> None:
         wanted = {one for one in topic.stored | topic.delayed if colour_of(one) == colour}
         require(wanted <= numbers, LOST, f"a search of {topic} lacks {listed(wanted - numbers)}")
 
-    await eventually(check)
+    await repeat_check(check)
 
 
 @step(1, lambda world: [one for one in subscriptions(world) if one.owed])
@@ -53,7 +53,7 @@ async def trace(world: World, subscription: Subscription) -> None:
         is_open = number not in subscription.owed or states - closed
         require(is_open, MANUAL, f"{subscription} is owed {number}, but its trace says {states}")
 
-    await eventually(check)
+    await repeat_check(check)
 
 
 @step(0.7, topics)
@@ -67,4 +67,4 @@ async def diagnose(world: World, topic: Topic) -> None:
             )
             require(is_own and one.code != "topic_unavailable", MANUAL, f"doctor says {one}")
 
-    await eventually(check)
+    await repeat_check(check)

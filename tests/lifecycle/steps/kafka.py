@@ -36,10 +36,10 @@ from tests.lifecycle.verdict import (
     MANUAL,
     Violation,
     attempts,
-    eventually,
     listed,
+    repeat_check,
     require,
-    until,
+    require_eventually,
 )
 from tests.lifecycle.world import PRODUCER, World, full, key_of
 from tests.sim.kafka import wire
@@ -169,7 +169,7 @@ async def retain_future_timestamp(world: World, site: Site) -> None:
         async def is_deleted() -> bool:
             return await start() > offsets[0]
 
-        await until(is_deleted, f"retention has deleted the expired record of {name}")
+        await require_eventually(is_deleted, f"retention has deleted the expired record of {name}")
         is_kept = await start() == offsets[1]
         require(is_kept, LOST, f"{name} lacks a record whose timestamp has not expired")
 
@@ -232,7 +232,7 @@ async def _until_deleted(world: World, name: TopicName, group: str) -> None:
         found = [(await site.admin.topics.stats(name.full)).groups for site in sites]
         return all(one.name != group for listed in found for one in listed)
 
-    await until(is_deleted, f"all sites have deleted a group of {name}")
+    await require_eventually(is_deleted, f"all sites have deleted a group of {name}")
 
 
 @step(1.5, topics)
@@ -252,7 +252,7 @@ async def reset_kafka_group(world: World, topic: Topic) -> None:
     owed = _values_after(batches, offset)
     require(owed == _values_after(batches, -1), LOST, f"a group skips messages after {preview}")
     if world.replicating:
-        await eventually(partial(_check_standby, _Group(world.standby, name, group), owed))
+        await repeat_check(partial(_check_standby, _Group(world.standby, name, group), owed))
     await world.admin.groups.delete(group, namespace=namespace)
     await _until_deleted(world, name, group)
 
@@ -265,7 +265,7 @@ async def move_kafka_group(world: World, topic: Topic) -> None:
     batches = await here.batches()
     for offset in sorted(world.random.choices([0, *batches], k=2), reverse=True):
         await here.commit(offset)
-        await eventually(partial(_check_standby, there, _values_after(batches, offset)))
+        await repeat_check(partial(_check_standby, there, _values_after(batches, offset)))
     await here.delete()
     await _until_deleted(world, name, group)
 
@@ -311,7 +311,7 @@ async def consume_with_share_group(world: World, subscription: Subscription) -> 
             missing.difference_update(await check_dead_letters(world, subscription))
             require(not missing, LOST, f"the share group {subscription} lacks {listed(missing)}")
 
-        await eventually(has_all)
+        await repeat_check(has_all)
         for (member, index), numbers in held.items():
             # A record is released at most once, so that it stays below the delivery limit.
             released = {n for n in numbers.values() if n % 3 == 0 and not failures[group, n]}

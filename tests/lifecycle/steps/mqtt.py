@@ -14,7 +14,7 @@ from tests.lifecycle.protocol_workers import Display
 from tests.lifecycle.sites import KEY, Site
 from tests.lifecycle.steps.operating import restart_broker
 from tests.lifecycle.steps.registry import step
-from tests.lifecycle.verdict import LOST, MANUAL, Violation, eventually, require
+from tests.lifecycle.verdict import LOST, MANUAL, Violation, repeat_check, require
 from tests.lifecycle.world import World
 
 NAMESPACE = "public/devices"
@@ -63,7 +63,7 @@ async def _grant(site: Site) -> None:
         except Closed as error:
             raise Violation(MANUAL, f"a role with a grant is refused: {error}") from None
 
-    await eventually(log_in)
+    await repeat_check(log_in)
 
 
 async def _start_fleet(world: World, site: Site) -> None:
@@ -160,7 +160,7 @@ async def expire_device_log(world: World, site: Site) -> None:
         ledgers = (await site.admin.topics.stats(TOPIC)).ledgers
         require(len(ledgers) <= 1, MANUAL, f"devices at {site} keep {len(ledgers)} ledgers")
 
-    await eventually(is_freed)
+    await repeat_check(is_freed)
 
 
 @step(2, _devices)
@@ -322,7 +322,7 @@ async def check_displays(world: World) -> None:
         require(not owed, LOST, f"the display at {site} lacks {sorted(owed)}")
 
     for site in world.displays:
-        await eventually(partial(check, site))
+        await repeat_check(partial(check, site))
 
 
 async def connect_all_devices(world: World) -> None:

@@ -7,7 +7,7 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.lifecycle.sites import KEY, Site
 from tests.lifecycle.steps.operating import restart_broker, restart_site
 from tests.lifecycle.steps.registry import sites, step
-from tests.lifecycle.verdict import LOST, MANUAL, eventually, require
+from tests.lifecycle.verdict import LOST, MANUAL, repeat_check, require
 from tests.lifecycle.world import World
 
 NAMESPACE, QUEUE = "public/joined", "readings"
@@ -46,7 +46,7 @@ async def join_mqtt_to_exchange(world: World, site: Site) -> None:
             missing.difference_update(await worker.drained(QUEUE))
             require(not missing, LOST, f"the queue at {site} lacks the readings {sorted(missing)}")
 
-        await eventually(take_readings)
+        await repeat_check(take_readings)
         await worker.delete(QUEUE)
         await worker.close()
     async with _device(world, site) as device:

@@ -13,7 +13,7 @@ from tests.lifecycle.model import Topic
 from tests.lifecycle.reading import check_log, check_readable, check_topic_at, read_all
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import active_site, logs, open_topics, step, topics
-from tests.lifecycle.verdict import GONE, LOST, eventually, listed, require, until
+from tests.lifecycle.verdict import GONE, LOST, listed, repeat_check, require, require_eventually
 from tests.lifecycle.world import NAMESPACE, World, full, number_of
 
 THRESHOLDS = ((0, -1), (0, -1), (0, -1), (10_000, -1), (-1, 90_000), (-1, -1))
@@ -44,7 +44,7 @@ async def offload(world: World, topic: Topic | Log) -> None:
     if isinstance(topic, Log):
         await check_log(world, topic)
     else:
-        await eventually(partial(check_topic_at, world, topic, world.active))
+        await repeat_check(partial(check_topic_at, world, topic, world.active))
 
 
 async def _until_offloaded(world: World, topic: Topic | Log) -> None:
@@ -52,7 +52,7 @@ async def _until_offloaded(world: World, topic: Topic | Log) -> None:
         state = (await world.admin.topics.stats(full(topic))).offload
         return state is None or not state.requested
 
-    await until(has_ended, f"{topic} is offloaded")
+    await require_eventually(has_ended, f"{topic} is offloaded")
 
 
 @step(2, lambda world: active_site(world) if open_topics(world) else [])
@@ -74,7 +74,9 @@ async def object_store_outage(world: World, site: Site) -> None:
         await world.publish(topic, 3)
         reads = asyncio.gather(_search(world, topic), read_all(world, site, topic, compacted=False))
         refused = store.requests["get"] + 3
-        await until(lambda: reads.done() or store.requests["get"] >= refused, "the store is asked")
+        await require_eventually(
+            lambda: reads.done() or store.requests["get"] >= refused, "the store is asked"
+        )
         await world.admin.topics.offload(full(topic))
         await world.publish(topic, 3)
     finally:
@@ -93,7 +95,7 @@ async def _free_bookies(world: World, topic: Topic) -> None:
         state = (await world.admin.topics.stats(full(topic))).offload
         return state is None or not state.both_tiers_bytes
 
-    await until(is_freed, f"the bookies have deleted the offloaded ledgers of {topic}")
+    await require_eventually(is_freed, f"the bookies have deleted the offloaded ledgers of {topic}")
 
 
 async def _search(world: World, topic: Topic) -> None:
@@ -112,6 +114,6 @@ async def check_no_leftovers(world: World) -> None:
             unneeded = await site.unneeded_objects()
             require(not unneeded, GONE, f"the object store of {site} keeps {listed(unneeded)}")
 
-        await eventually(check)
+        await repeat_check(check)
         gone = site.data.inherited - site.data.objects.objects.keys()
         require(not gone, LOST, f"{site} has deleted its original's {listed(gone)}")

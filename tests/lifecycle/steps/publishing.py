@@ -9,7 +9,7 @@ from magnetar.errors import MagnetarError
 from tests.lifecycle.model import Topic
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import open_topics, step
-from tests.lifecycle.verdict import MANUAL, SEND, listed, require, until
+from tests.lifecycle.verdict import MANUAL, SEND, listed, require, require_eventually
 from tests.lifecycle.workers import close_ended
 from tests.lifecycle.world import NAMESPACE, PRODUCER, World, full, number_of
 
@@ -66,7 +66,7 @@ async def until_due(world: World, topic: Topic) -> None:
     async def are_due() -> bool:
         return await world.admin.schedule.count(full(topic)) == len(topic.delayed)
 
-    await until(are_due, f"{len(topic.delayed)} delayed messages of {topic} are left")
+    await require_eventually(are_due, f"{len(topic.delayed)} delayed messages of {topic} are left")
 
 
 @step(2.5, open_topics)
@@ -132,12 +132,16 @@ async def _fence(world: World, topic: Topic, are_settled) -> None:
     async with await world.active.operator.create_producer(
         full(topic), access_mode=ProducerAccessMode.ExclusiveWithFencing
     ):
-        await until(are_settled, "the fenced producer's messages are stored or have failed")
+        await require_eventually(
+            are_settled, "the fenced producer's messages are stored or have failed"
+        )
 
 
 async def _revoke(world: World, topic: Topic, are_settled) -> None:
     await world.admin.permissions.revoke(PRODUCER, namespace=NAMESPACE)
-    await until(are_settled, "the revoked producer's messages are stored or have failed")
+    await require_eventually(
+        are_settled, "the revoked producer's messages are stored or have failed"
+    )
     await world.grant(PRODUCER)
 
 

@@ -22,10 +22,10 @@ from tests.lifecycle.verdict import (
     MANUAL,
     REFUSAL,
     Violation,
-    eventually,
     listed,
+    repeat_check,
     require,
-    until,
+    require_eventually,
 )
 from tests.lifecycle.world import PRODUCER, World, number_of
 
@@ -159,7 +159,7 @@ async def consume_queue(world: World, target: tuple[Site, str]) -> None:
         require(not missing, LOST, f"queue {name} at {site} lacks {listed(missing)}")
 
     async with _client(world, site) as client:
-        await eventually(get_all)
+        await repeat_check(get_all)
         order = [(-content.sent[one], one) for one in tags.values() if one in content.unread]
         is_ordered = name == DEAD or content.had_worker or order == sorted(order)
         require(is_ordered, MANUAL, f"{name} has the order {order}")
@@ -223,7 +223,9 @@ async def _delete(world: World, client: Raw, target: tuple[Site, str]) -> None:
     """Delete a queue, and wait until its worker is told."""
     await client.delete(target[1])
     if (worker := world.queue_workers.get(target)) is not None:
-        await until(lambda: not worker.is_consuming, f"the worker of {target[1]} is cancelled")
+        await require_eventually(
+            lambda: not worker.is_consuming, f"the worker of {target[1]} is cancelled"
+        )
         await stop_queue_worker(world, target)
 
 
@@ -306,7 +308,7 @@ async def _work(world: World, target: tuple[Site, str]) -> None:
             not content.owed, LOST, f"the worker of {name} at {site} lacks {listed(content.owed)}"
         )
 
-    await eventually(process)
+    await repeat_check(process)
 
 
 async def check_queues(world: World) -> None:
@@ -324,7 +326,7 @@ async def check_queues(world: World) -> None:
     for site, topology in world.topologies.items():
         for name, content in {**topology.queues, INBOX: topology.inbox}.items():
             if content is not None and content.owed:
-                await eventually(partial(check, site, name, content))
+                await repeat_check(partial(check, site, name, content))
 
 
 async def consume_all_queues(world: World) -> None:

@@ -24,7 +24,7 @@ from tests.lifecycle.steps.registry import (
     subscriptions,
     topics,
 )
-from tests.lifecycle.verdict import until
+from tests.lifecycle.verdict import require_eventually
 from tests.lifecycle.workers import Puller, Stream, Worker, close_ended
 from tests.lifecycle.world import NAMESPACE, PRODUCER, World, full, path
 
@@ -46,7 +46,7 @@ async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
             await world.until_connected(workers)
             return bool((await world.admin.subscriptions.stats(*path(subscription))).consumers)
 
-        await until(has_consumers, f"the broker lists a consumer of {subscription}")
+        await require_eventually(has_consumers, f"the broker lists a consumer of {subscription}")
         return []
     await world.leave(workers)
     options = replace(subscription.options or Options(), type=ConsumerType.Shared)
@@ -60,7 +60,7 @@ async def _occupy(world: World, subscription: Subscription) -> list[Worker]:
             await world.publish(subscription.topic, 2)
         return bool(puller.unacknowledged)
 
-    await until(has_messages, f"{puller} gets a message")
+    await require_eventually(has_messages, f"{puller} gets a message")
     return [puller]
 
 

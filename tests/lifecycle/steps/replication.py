@@ -12,7 +12,7 @@ from tests.lifecycle.steps.consuming import work
 from tests.lifecycle.steps.publishing import release_delayed, until_due
 from tests.lifecycle.steps.registry import logs, open_subscriptions, step, topics
 from tests.lifecycle.steps.retaining import until_policies_apply
-from tests.lifecycle.verdict import MANUAL, Violation, attempts, until
+from tests.lifecycle.verdict import MANUAL, Violation, attempts, require_eventually
 from tests.lifecycle.world import NAMESPACE, World
 
 
@@ -170,4 +170,4 @@ async def until_settings_agree(world: World) -> None:
             return False
         return east == west
 
-    await until(agree, "both sites have the same policies, grants and ACLs")
+    await require_eventually(agree, "both sites have the same policies, grants and ACLs")

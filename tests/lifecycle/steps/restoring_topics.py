@@ -9,7 +9,15 @@ from magnetar.errors import OperationTimeout
 from tests.lifecycle.followers import number_of
 from tests.lifecycle.model import Topic
 from tests.lifecycle.steps.registry import open_topics, step
-from tests.lifecycle.verdict import GONE, LOST, MANUAL, eventually, listed, require, until
+from tests.lifecycle.verdict import (
+    GONE,
+    LOST,
+    MANUAL,
+    listed,
+    repeat_check,
+    require,
+    require_eventually,
+)
 from tests.lifecycle.world import World, full
 
 NAMESPACE = "public/default"
@@ -33,12 +41,12 @@ async def restore_topic(world: World, topic: Topic) -> None:
 
     names = await world.admin.subscriptions.list(full(topic))
     await backups.start()
-    await until(is_backed_up, "the backup is complete")
+    await require_eventually(is_backed_up, "the backup is complete")
     in_backup = {*topic.sent}
     await world.publish(topic, 1)
     copy = f"{NAMESPACE}/{world.new_name('copy')}"
     await backups.restore_topic(full(topic), new_topic=copy, suspend_expiry=True)
-    await until(has_ended, f"the restore of {topic} ends")
+    await require_eventually(has_ended, f"the restore of {topic} ends")
     result = await backups.restore_status()
     require(result.state == "complete", MANUAL, f"the restore is {result}")
     lost = {*names} - {*await world.admin.subscriptions.list(copy)}
@@ -69,5 +77,5 @@ async def _consume(world: World, copy: str, name: str, wanted: set[int]) -> set[
             missing = wanted - received
             require(not missing, LOST, f"{name} of the restored topic lacks {listed(missing)}")
 
-        await eventually(check)
+        await repeat_check(check)
     return received

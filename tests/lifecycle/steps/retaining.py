@@ -12,7 +12,7 @@ from tests.lifecycle.reading import check_log, check_readable
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.compacting import compact_and_wait
 from tests.lifecycle.steps.registry import logs, step
-from tests.lifecycle.verdict import LOST, listed, require, until
+from tests.lifecycle.verdict import LOST, listed, require, require_eventually
 from tests.lifecycle.world import INDEXER, LOGS, World, full, number_of
 
 KEYS = ("apple", "pear", "plum", "fig", "lime")
@@ -78,7 +78,7 @@ async def until_policies_apply(world: World, log: Log) -> None:
                 # A restored site has none until its peer has sent them, even if it is active.
                 return found and found == await world.admin.policies.get(topic=full(log))
 
-        await until(has_them, f"{site} has the policies of {log}")
+        await require_eventually(has_them, f"{site} has the policies of {log}")
         await site.maintain(full(log))  # ends a round that began with the old ones
 
 
@@ -165,7 +165,7 @@ async def consume_log(world: World, log: Log) -> None:
                     await consumer.acknowledge_many(messages)
             return not (await world.admin.subscriptions.stats(full(log), INDEXER)).backlog_messages
 
-        await until(is_consumed, f"the backlog of {log} is empty")
+        await require_eventually(is_consumed, f"the backlog of {log} is empty")
     log.advance(world.clock.wall_ms())
     require(log.backlog <= got, LOST, f"a consumer of {log} lacks {listed(log.backlog - got)}")
     for record in log.records:

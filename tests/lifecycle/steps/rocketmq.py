@@ -12,7 +12,7 @@ from tests.broker.protocols.rocketmq.raw import Refused, connected
 from tests.lifecycle.model import Filter, Topic, colour_of
 from tests.lifecycle.sites import KEY
 from tests.lifecycle.steps.registry import open_topics, step
-from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, eventually, listed, require
+from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, listed, repeat_check, require
 from tests.lifecycle.world import NAMESPACE, PRODUCER, SUBSCRIPTIONS, World, full
 
 RETRIABLE = ("INTERNAL_SERVER_ERROR", "PROXY_TIMEOUT")
@@ -120,5 +120,5 @@ async def deploy_a_rocketmq_group(world: World, topic: Topic) -> None:
             if world.chance(0.5):
                 await world.admin.topics.unload(name.full)
             await choose_order()
-            await eventually(has_all)
+            await repeat_check(has_all)
     await world.admin.subscriptions.delete(name.full, GROUP, force=True)

@@ -10,7 +10,7 @@ from magnetar.schema import BytesSchema
 from magnetar.schema_info import SchemaInfo
 from tests.lifecycle.model import Topic
 from tests.lifecycle.steps.registry import open_topics, step
-from tests.lifecycle.verdict import MANUAL, eventually, require
+from tests.lifecycle.verdict import MANUAL, repeat_check, require
 from tests.lifecycle.world import PRODUCER, World, full, number_of
 
 
@@ -47,4 +47,4 @@ async def publish_with_schemas(world: World, topic: Topic) -> None:
                         f"{number} in {message.topic_name} has the schema {found}",
                     )
 
-    await eventually(check)
+    await repeat_check(check)

@@ -10,7 +10,7 @@ from tests.lifecycle.model import BY_PATTERN, Topic
 from tests.lifecycle.steps.backlogs import create_subscription, delete_subscription, once_unused
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.registry import open_topics, step, topics
-from tests.lifecycle.verdict import MANUAL, require, until
+from tests.lifecycle.verdict import MANUAL, require, require_eventually
 from tests.lifecycle.workers import Handler, Puller
 from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, TOPICS, World, full
 
@@ -55,7 +55,7 @@ async def _created(world: World, name: str, partitions: int) -> Topic:
         return BY_PATTERN in await world.admin.subscriptions.list(full(topic))
 
     if topic.subscriptions:
-        await until(is_found, f"the pattern has found {topic}")
+        await require_eventually(is_found, f"the pattern has found {topic}")
         await check_topic(world, topic)
     return topic
 

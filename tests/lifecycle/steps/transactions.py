@@ -14,7 +14,7 @@ from tests.lifecycle.steps.operating import move_topics, restart_broker, restart
 from tests.lifecycle.steps.publishing import release_delayed
 from tests.lifecycle.steps.registry import STEPS, open_subscriptions, open_topics, step
 from tests.lifecycle.steps.topics import grow, recreate_topic, resize
-from tests.lifecycle.verdict import MANUAL, eventually, listed, require, until
+from tests.lifecycle.verdict import MANUAL, listed, repeat_check, require, require_eventually
 from tests.lifecycle.workers import Stream, Worker
 from tests.lifecycle.world import World, full, number_of, path
 
@@ -100,7 +100,7 @@ async def _transact(
                 world.model.confirm(topic, numbers)
             subscription.owed -= set(map(number_of, inputs))
             if any(one is subscription for one in world.model.subscriptions):
-                await eventually(lambda: _check_acknowledged(world, subscription, inputs))
+                await repeat_check(lambda: _check_acknowledged(world, subscription, inputs))
         else:
             world.model.failures.update((subscription.name, number_of(one)) for one in inputs)
             await (_abort_as_operator(world, transaction) if by_operator else transaction.abort())
@@ -131,7 +131,7 @@ async def _worker_with_messages(world: World, subscription: Subscription) -> Wor
         await worker.fetch()
         return bool(worker.unacknowledged)
 
-    await until(has_messages, f"{worker} has a message")
+    await require_eventually(has_messages, f"{worker} has a message")
     return worker
 
 

@@ -15,7 +15,7 @@ from tests.lifecycle.steps.publishing import DAY_S, release_delayed
 from tests.lifecycle.steps.registry import open_topics, step
 from tests.lifecycle.steps.restoring import back_up, restorable, restore, restore_at_once
 from tests.lifecycle.steps.transactions import TIMEOUT_S
-from tests.lifecycle.verdict import MANUAL, Violation, eventually, require
+from tests.lifecycle.verdict import MANUAL, Violation, repeat_check, require
 from tests.lifecycle.world import World, full
 
 Outputs = list[tuple[str, list[int]]]
@@ -122,8 +122,8 @@ async def _check_both_sites(world: World, topic: Topic, times_ms: list[int]) -> 
     try:
         await check_standby(world)
         for site in world.sites:
-            await eventually(partial(check_times, site))
+            await repeat_check(partial(check_times, site))
             for subscription in world.model.subscriptions:
-                await eventually(partial(check_backlog, world, subscription, site))
+                await repeat_check(partial(check_backlog, world, subscription, site))
     except Violation as violation:
         raise Violation("a restore has changed an outcome", str(violation)) from None

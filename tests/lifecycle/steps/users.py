@@ -12,7 +12,7 @@ from tests.broker.protocols.kafka.raw import connected
 from tests.lifecycle.model import Account
 from tests.lifecycle.sites import Site, client_options
 from tests.lifecycle.steps.registry import sites, step, topics
-from tests.lifecycle.verdict import ACCESS, eventually, require
+from tests.lifecycle.verdict import ACCESS, repeat_check, require
 from tests.lifecycle.world import NAMESPACE, PRODUCER, TOPICS, World, full
 
 TENANT, USER, GROUP = "public", "auditor", "auditors"
@@ -96,9 +96,9 @@ async def check_access(world: World) -> None:
     for site in world.sites:
         valid = world.accounts[site].passwords if site in world.accounts else []
         for password in dict.fromkeys((*valid, *world.passwords[site][-2:])):
-            await eventually(partial(_check_login, site, password, password in valid))
+            await repeat_check(partial(_check_login, site, password, password in valid))
     if account := world.accounts.get(world.active):
-        await eventually(partial(_check_reading, world, account))
+        await repeat_check(partial(_check_reading, world, account))
 
 
 async def _check_login(site: Site, password: str, is_valid: bool) -> None:

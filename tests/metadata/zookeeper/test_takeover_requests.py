@@ -13,8 +13,9 @@ from kazoo.protocol.serialization import GetData
 from broker.settings import BrokerLimits
 from metadata.cluster import initialize_cluster
 from metadata.zookeeper.store import ZooKeeperStore
-from tests.features.cluster import client_of, eventually
+from tests.features.cluster import client_of
 from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 TOPICS = 40
 OF_ONE_TOPIC = re.compile("/topics/|/by-id/")

@@ -9,7 +9,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -25,6 +24,7 @@ from magnetar.errors import MagnetarError
 from tests.memory_objects import flipped
 from tests.server.commands import RUN_LIMIT_S, run
 from tests.server.standalone import Standalone, standalone  # noqa: F401
+from tests.support.waiting import eventually_blocking
 
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 
@@ -75,13 +75,6 @@ def killed_restore(reads: int, *arguments) -> None:
     assert done.returncode == -signal.SIGKILL, done.stderr
 
 
-def until(condition) -> None:
-    deadline_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
-
-
 def files(folder: Path) -> dict[Path, bytes]:
     return {one: one.read_bytes() for one in folder.rglob("*") if one.is_file()}
 
@@ -109,8 +102,12 @@ def original(tmp_path_factory) -> Original:
                     consumer.acknowledge(consumer.receive())
                 consumer.close()
             prepare_features(client)
-            until(lambda: len(objects(store)) >= 24)
-            until(lambda: client.admin.topics.stats("cold").offload.both_tiers_bytes == 0)
+            eventually_blocking(lambda: len(objects(store)) >= 24, timeout_s=WAIT_S, pause_s=0.1)
+            eventually_blocking(
+                lambda: client.admin.topics.stats("cold").offload.both_tiers_bytes == 0,
+                timeout_s=WAIT_S,
+                pause_s=0.1,
+            )
             succeed("backup", "--url", server.url)
     finally:
         server.kill()
@@ -125,7 +122,7 @@ def prepare_features(client: sync.Client) -> None:
     for value in (b"old", b"latest"):
         producer.send(value, partition_key="k")
     topics.compact("compacted")
-    until(lambda: first_compacted(client) == b"latest")
+    eventually_blocking(lambda: first_compacted(client) == b"latest", timeout_s=WAIT_S, pause_s=0.1)
 
     topics.create("resized", partitions=2)
     client.subscribe("resized", "s").close()
@@ -188,7 +185,7 @@ def test_a_folder_is_restored_after_a_kill_and_leaves_the_original_alone(origina
     assert "several clusters" in refuse("restore", original.store, "--data", data.with_name("x"))
     with sync.Client(standalone.url) as client:
         client.admin.topics.truncate("cold")
-    until(lambda: objects(original.store) == offloaded)
+    eventually_blocking(lambda: objects(original.store) == offloaded, timeout_s=WAIT_S, pause_s=0.1)
     succeed("backup", "--keep", 1, "--url", standalone.url)
     assert before.items() <= files(original.store).items()
 
@@ -318,11 +315,15 @@ def test_a_copy_contacts_the_peers_only_if_they_are_kept(standalone, tmp_path): 
         with sync.Client(standalone.url) as client:
             client.create_producer("t").send(b"no standby any more")
             assert [one.name for one in client.admin.clusters.list()] == ["east"]
-            until(lambda: not client.admin.topics.stats("t").replication)
+            eventually_blocking(
+                lambda: not client.admin.topics.stats("t").replication,
+                timeout_s=WAIT_S,
+                pause_s=0.1,
+            )
         standalone.kill()
         assert not was_contacted()
 
         standalone.data = tmp_path / "replacement"
         succeed("restore", store, "--data", standalone.data, "--peers", "keep")
         standalone.start()
-        until(was_contacted)
+        eventually_blocking(was_contacted, timeout_s=WAIT_S, pause_s=0.1)

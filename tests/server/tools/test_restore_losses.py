@@ -8,11 +8,11 @@ from magnetar import InitialPosition
 from magnetar.errors import MagnetarError
 from server import parts
 from server.tools.restore import RestoreCommand
-from tests.broker.peers.sites import eventually
 from tests.broker.service.restoring.support import WAIT_MS, back_up, backlog, send
 from tests.compatibility.write_protocols import running
 from tests.memory_objects import flipped
 from tests.server.commands import run, succeed
+from tests.support.waiting import eventually
 
 BLOCKS = [b"block %d" % number + bytes(5_000) for number in range(4)]
 

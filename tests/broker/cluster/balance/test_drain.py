@@ -14,14 +14,14 @@ from magnetar import Client, Consumer, ConsumerType
 from magnetar.cli.admin.cluster import brokers
 from magnetar.errors import ResourceNotFound
 from tests.broker.machine import machine
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 LONG_TIMEOUTS = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
 
 
 async def acquainted(*nodes: BrokerNode) -> None:
     """Wait until all know each other, and know that none is draining."""
-    await until(
+    await eventually(
         lambda: all(
             node.broker is not None
             and [one.draining for one in node.broker.directory.all()] == [False] * len(nodes)
@@ -39,7 +39,7 @@ async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkey
         await acquainted(first, second)
         directory = first.broker.directory
         await second.broker.balancer.drain(True)
-        await until(lambda: directory.get("b2").draining)
+        await eventually(lambda: directory.get("b2").draining)
         stale = directory.all()
         with monkeypatch.context() as patch:
             patch.setattr(directory, "all", lambda: stale)
@@ -48,7 +48,7 @@ async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkey
             await asyncio.sleep(0)
 
         assert await draining == 0
-        await until(lambda: directory.get("b1").draining)
+        await eventually(lambda: directory.get("b1").draining)
 
 
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
@@ -102,7 +102,7 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
                 await asyncio.sleep(0.001)
             await client.admin.brokers.resume(name)
             await producer.flush()
-        await until(lambda: len(set(received)) >= sent)
+        await eventually(lambda: len(set(received)) >= sent)
         for worker in workers:
             worker.cancel()
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from broker.topic.topic import Topic
 from magnetar.ids import LedgerId
 from tests.broker.cluster.balance.test_hand_off import pair
-from tests.broker.world import TOPIC, Publisher, Subscriber, World, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, World, world
+from tests.support.waiting import eventually
 
 
 async def handed_over(made: World) -> Topic:
@@ -17,7 +18,7 @@ async def handed_over(made: World) -> Topic:
         await producer.publish(b"x" * 1_000)
     await old.broker.balancer.hand_off(TOPIC, "b2")
     topic = await new.topic()
-    await until(lambda: len(topic.log.managed.record.ledgers) == 2)
+    await eventually(lambda: len(topic.log.managed.record.ledgers) == 2)
     return topic
 
 
@@ -29,7 +30,7 @@ async def test_eviction_keeps_what_fits_the_quota() -> None:
         topic.follow(topic.policies.overlay(quota), topic.log.managed.policy)
         await topic.quota.maintain()
 
-        await until(lambda: bool(topic.quota.evicted))
+        await eventually(lambda: bool(topic.quota.evicted))
         assert topic.quota.evicted == {"s": 5}
 
 
@@ -61,7 +62,7 @@ async def test_it_is_replaced_if_it_lacks_a_bookie_that_has_returned() -> None:
         new = made.nodes[1]
 
         await made.ground.register("k3")
-        await until(lambda: new.broker.ledgers.writable_bookies == 3)
+        await eventually(lambda: new.broker.ledgers.writable_bookies == 3)
 
         receipt = await (await Publisher.open(new)).publish(b"a")
         ledger = await new.broker.ledgers.open(LedgerId(receipt.ledger_id))

@@ -22,9 +22,9 @@ from tests.broker.world import (
     World,
     positions_of,
     settle,
-    until,
     world,
 )
+from tests.support.waiting import eventually
 
 LIMITS = BalanceLimits(interval_s=3_600, settle_s=600, call_timeout_s=60, stop_s=0)
 
@@ -59,7 +59,7 @@ async def test_the_successor_continues_where_the_owner_stopped() -> None:
         assert [receipt.error for receipt in producer.receipts] == [None, None]
         for (ended,) in (producer.ended, consumer.ended):
             assert isinstance(ended, TopicMoved) and ended.owner_address == str(new.broker.address)
-        await until(lambda: new.broker.registry.get(TOPIC) is not None)  # without any client
+        await eventually(lambda: new.broker.registry.get(TOPIC) is not None)  # without any client
         epoch = producer.session.producer_epoch
         assert (await Publisher.open(new, "p", epoch)).next_sequence_id == 3
         again = await Subscriber.open(new)
@@ -88,7 +88,7 @@ async def test_the_successor_opens_a_ledger_ahead_and_drops_it_if_nobody_writes(
         await old.broker.balancer.hand_off(TOPIC, "b2")
 
         log = (await new.topic()).log.managed
-        await until(lambda: [one.entries for one in log.record.ledgers] == [1, -1])
+        await eventually(lambda: [one.entries for one in log.record.ledgers] == [1, -1])
         await new.broker.balancer.hand_off(TOPIC, "b1")
         assert [one.entries for one in log.record.ledgers] == [1]
         await (await Publisher.open(old)).publish(b"b")
@@ -116,7 +116,7 @@ async def test_a_grant_lapses_if_another_broker_took_the_topic_before_the_load()
             new.broker.registry, "check_capacity", side_effect=ConnectionFailed("full")
         ) as refusal:
             await old.broker.registry.unload(await old.topic(), new.broker.directory.all()[1])
-            await until(lambda: refusal.called)
+            await eventually(lambda: refusal.called)
         await old.take()
         await (await Publisher.open(old)).publish(b"a")
 
@@ -136,7 +136,7 @@ async def test_producers_go_on_while_shared_consumers_finish_their_messages() ->
         await working.receive(1)
 
         moving = asyncio.ensure_future(old.broker.balancer.hand_off(TOPIC, "b2"))
-        await until(lambda: ConsumerEvent.STANDS_BY in working.events)
+        await eventually(lambda: ConsumerEvent.STANDS_BY in working.events)
         await producer.publish(b"b")
         await settle()
         assert working.payloads == [b"a"]
@@ -236,7 +236,7 @@ async def test_slow_moves_overlap_up_to_the_limit(monkeypatch: pytest.MonkeyPatc
         monkeypatch.setattr(busy.broker.balancer, "hand_off", slow_hand_off)
 
         balancing = asyncio.create_task(leader.broker.balancer.leader.balance())
-        await until(lambda: len(started) > 1)
+        await eventually(lambda: len(started) > 1)
         await settle()
         at_once = len(started)
         finish.set()
@@ -280,7 +280,7 @@ async def test_a_drained_broker_is_empty_and_leaves_the_hash() -> None:
 
         assert await old.broker.balancer.drain(True) == 0
 
-        await until(lambda: new.broker.balancer.leader.elected)
+        await eventually(lambda: new.broker.balancer.leader.elected)
         assert isinstance(producer.ended[0], TopicMoved)
         for node in (old, new):
             assert await owners(node, "public/default") == {str(new.broker.address)}
@@ -297,7 +297,9 @@ async def test_an_isolation_policy_moves_topics_and_places_new_ones() -> None:
             "public", "default", {"primary_brokers": "*2"}
         )
 
-        await until(lambda: bool(producer.ended) and new.broker.registry.get(TOPIC) is not None)
+        await eventually(
+            lambda: bool(producer.ended) and new.broker.registry.get(TOPIC) is not None
+        )
         assert await owners(old, "public/default") == {str(new.broker.address)}
 
 

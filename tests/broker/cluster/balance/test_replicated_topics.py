@@ -9,7 +9,8 @@ import pytest
 from broker.settings import BalanceLimits
 from tests.broker.cluster.balance.test_drain import acquainted
 from tests.broker.topic.replication import clusters as replication
-from tests.broker.topic.replication.clusters import TOPIC, clusters, eventually
+from tests.broker.topic.replication.clusters import TOPIC, clusters
+from tests.support.waiting import eventually
 
 LIMITS = replace(replication.LIMITS, balance=BalanceLimits(interval_s=0.02))
 

@@ -14,8 +14,8 @@ from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRepository
 from tests.broker.cluster.balance.test_hand_off import LIMITS
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
+from tests.support.waiting import eventually
 
 
 async def pair(made):
@@ -40,7 +40,7 @@ async def publisher_at(node):
 
 
 async def assert_served_by(node, *askers):
-    await until(lambda: all(one.broker.directory.get("b1").draining for one in askers))
+    await eventually(lambda: all(one.broker.directory.get("b1").draining for one in askers))
     for asker in askers:
         assert (await asker.broker.lookup(SYSTEM, TOPIC)).owner_address == str(node.broker.address)
     assert (await node.topic()).log.end_ordinal >= 1

@@ -22,13 +22,14 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 OFFSETS = "__consumer_offsets"

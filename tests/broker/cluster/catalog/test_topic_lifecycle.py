@@ -26,18 +26,9 @@ from metadata import paths
 from metadata.tenants import PolicyRepository
 from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies
-from tests.broker.world import (
-    TOPIC,
-    Node,
-    Publisher,
-    Subscriber,
-    World,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, settle, world
 from tests.metadata.paused_store import PausedStore
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 NO_AUTO = TopicPolicies(auto_create_topics=False)
@@ -47,7 +38,7 @@ async def refused(publisher: Publisher, payload: bytes = b"late") -> MagnetarErr
     """How one batch more is answered."""
     before = len(publisher.receipts)
     publisher.session.publish(publisher.batch(payload))
-    await until(lambda: len(publisher.receipts) > before)
+    await eventually(lambda: len(publisher.receipts) > before)
     return publisher.receipts[-1].error
 
 
@@ -128,7 +119,7 @@ async def test_what_was_accepted_before_a_termination_is_stored_and_the_rest_ref
             bookie.release()
         ended_at = await terminating
 
-        await until(lambda: len(publisher.receipts) == 3)
+        await eventually(lambda: len(publisher.receipts) == 3)
         before, after = publisher.receipts[1:]
         assert ended_at is not None and before.error is None
         assert (before.ledger_id, before.entry_id) == (ended_at.ledger_id, ended_at.entry_id)
@@ -142,7 +133,7 @@ async def test_a_topic_with_scheduled_messages_is_not_terminated() -> None:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
         publisher.session.publish(publisher.batch(b"later", deliver_at_ms=[1 << 50]))
-        await until(lambda: len(publisher.receipts) == 1)
+        await eventually(lambda: len(publisher.receipts) == 1)
         topic = await node.topic()
 
         with pytest.raises(ResourceInUse, match=r"delayed messages \(1\)"):
@@ -244,7 +235,7 @@ async def test_publishing_goes_on_while_a_topic_is_truncated() -> None:
 
         subscriber.session.add_permits(100)
         last = await publisher.publish(b"last")
-        await until(lambda: b"last" in subscriber.payloads)
+        await eventually(lambda: b"last" in subscriber.payloads)
 
         assert len({(one.ledger_id, one.entry_id) for one in (*stored, last)}) == 21
         assert subscriber.payloads == sorted(
@@ -426,7 +417,7 @@ async def test_a_zombie_of_the_former_owner_is_fenced_before_its_ledgers_go() ->
 
         results: list[object] = []
         zombie.append(b"late", results.append)
-        await until(lambda: bool(results))
+        await eventually(lambda: bool(results))
         assert isinstance(results[0], MagnetarError)
 
 
@@ -482,7 +473,7 @@ async def test_an_idle_topic_is_not_unloaded_while_it_is_being_deleted() -> None
 
         topic.log.managed.mark_deleting = held  # type: ignore[method-assign]
         deleting = asyncio.ensure_future(node.broker.lifecycle.delete(TOPIC))
-        await until(lambda: topic.closing)
+        await eventually(lambda: topic.closing)
 
         await node.broker.parts.maintenance.maintain(topic)
         go_on.set()

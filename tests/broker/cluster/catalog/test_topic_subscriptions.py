@@ -26,8 +26,8 @@ from magnetar.topic import TopicName
 from metadata import paths
 from metadata.store import child_names
 from tests.broker.machine import Machine, machine
-from tests.broker.peers.sites import eventually
 from tests.client.waiting import set_operation_timeout
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 SHARED = {"consumer_type": ConsumerType.Shared}

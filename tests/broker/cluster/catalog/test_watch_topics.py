@@ -22,7 +22,8 @@ from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopic
 from metadata.topics import TopicRepository
 from tenants.errors import NamespaceNotFound
 from tests.broker.served import channel_to, served
-from tests.broker.world import Node, settle, until, world
+from tests.broker.world import Node, settle, world
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 ORDERS = "persistent://public/default/orders"
@@ -52,7 +53,7 @@ class Watching:
         self.reports.append({topic.name: topic.partitions for topic in topics})
 
     async def sees(self, expected: dict[str, int]) -> None:
-        await until(lambda: bool(self.reports) and self.reports[-1] == expected)
+        await eventually(lambda: bool(self.reports) and self.reports[-1] == expected)
 
 
 def named(local: str) -> TopicName:
@@ -244,7 +245,7 @@ async def test_what_cannot_be_watched_is_refused() -> None:
         wide = await Watching.open(node, ANY)
         await node.broker.lookup(SYSTEM, "a")
         await node.broker.lookup(SYSTEM, "b")
-        await until(lambda: bool(wide.ended))
+        await eventually(lambda: bool(wide.ended))
         assert "matches 2, and the limit is 1" in str(wide.ended[0])
 
 
@@ -295,7 +296,7 @@ async def test_a_stream_reports_what_there_is_and_leaves_nothing_behind() -> Non
         await catalog.grow_topic(named("orders"), 3)
         assert seen(await stream.read()) == [(ORDERS, 3), (full("zebras"), 0)]
         stream.call.cancel()
-        await until(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
+        await eventually(lambda: broker.node.broker.parts.topic_watches.watchers == 0)
 
 
 @pytest.mark.parametrize(

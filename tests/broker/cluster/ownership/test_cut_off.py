@@ -6,7 +6,8 @@ from broker.cluster.ownership.cut_off import CHECKS_PER_TIMEOUT
 from broker.protocols.rpc.probe import GrpcProbe
 from magnetar import Client
 from tests.broker.served import served
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
+from tests.support.waiting import eventually
 
 
 async def check(node, times):
@@ -27,7 +28,7 @@ async def test_a_broker_gives_its_topics_up_only_if_another_stays_ready():
         assert node.broker.registry.get(TOPIC) is not None
         await check(node, CHECKS_PER_TIMEOUT)
 
-        await until(lambda: publisher.ended)
+        await eventually(lambda: publisher.ended)
         assert node.broker.registry.get(TOPIC) is None
         node.session.resume()
 

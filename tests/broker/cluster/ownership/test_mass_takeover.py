@@ -20,9 +20,10 @@ from magnetar.errors import NotSupported
 from magnetar.links.channels import Channels
 from metadata.topics import Owner
 from tests.broker.access import guarded
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
 from tests.features.cluster import client_of
 from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 TOPICS = 60
 
@@ -200,7 +201,7 @@ async def test_a_lookup_that_a_successor_delays_does_not_delay_the_next(probe_ti
     async with world() as made:
         limits = BrokerLimits(probe_timeout_s=probe_timeout_s, takeover_pause_s=3_600)
         owner, node, other = [await made.broker(name, limits=limits) for name in ("b1", "b2", "b3")]
-        await until(lambda: len(node.broker.directory.all()) == 3)
+        await eventually(lambda: len(node.broker.directory.all()) == 3)
         survivors = tuple(one for one in node.broker.directory.all() if one.broker_id != "b1")
         names = (f"{TOPIC}-{number}" for number in range(100))
         topic = next(name for name in names if preferred(name, survivors).broker_id == "b3")

@@ -18,7 +18,8 @@ from metadata.brokers import BrokerRepository
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.levels import LEVEL
 from metadata.store import SessionState
-from tests.broker.world import Publisher, ScriptedProbe, TestClock, until, world
+from tests.broker.world import Publisher, ScriptedProbe, TestClock, world
+from tests.support.waiting import eventually
 
 HERE, THERE = Address("10.0.0.1", 6650), Address("10.0.0.2", 6650)
 
@@ -108,7 +109,7 @@ async def test_a_silent_broker_has_its_id_until_its_session_ends(cluster: Cluste
     cluster.probe.result = ProbeResult.SILENT
     moved = cluster.member(THERE, "m2")
     joining = asyncio.ensure_future(moved.join())
-    await until(lambda: len(cluster.probe.probed) > 1)
+    await eventually(lambda: len(cluster.probe.probed) > 1)
     assert not joining.done()
     await cluster.sessions[0].close()
     await joining
@@ -122,7 +123,7 @@ async def test_a_broker_that_finds_its_id_taken_is_notified(cluster: Cluster) ->
     first.session_changed(SessionState.LOST)
     await cluster.member(THERE, "m2").join()
     first.session_changed(SessionState.CONNECTED)
-    await until(lambda: bool(cluster.replaced))
+    await eventually(lambda: bool(cluster.replaced))
     assert "--id" in str(cluster.replaced[0])
 
 
@@ -132,7 +133,7 @@ async def test_a_broker_learns_of_its_successor_and_releases_the_topic() -> None
         publisher = await Publisher.open(one)
 
         await made.broker("b1")
-        await until(lambda: bool(publisher.ended))
+        await eventually(lambda: bool(publisher.ended))
 
         assert not one.broker.serving
         assert "took over the id b1" in str(made.replaced[0])

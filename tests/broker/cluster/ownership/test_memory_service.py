@@ -15,7 +15,8 @@ from broker.cluster.ownership.ownership import ProbeResult
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.errors import NotSupported, OperationTimeout
 from tests.broker.served import Served, served
-from tests.broker.world import World, until, world
+from tests.broker.world import World, world
+from tests.support.waiting import eventually
 
 TOPIC = "non-persistent://public/default/ticks"
 
@@ -55,7 +56,7 @@ async def test_messages_flow_in_memory() -> None:
                 await consumer.acknowledge(message)
 
         workers = [asyncio.create_task(work(consumer)) for consumer in shared]
-        await until(lambda: len(got) == 200)
+        await eventually(lambda: len(got) == 200)
         for worker in workers:
             worker.cancel()
         assert sorted(got) == sorted(received)
@@ -103,7 +104,7 @@ async def test_every_type_of_subscription_works_in_memory(kind: ConsumerType) ->
             producer.send(content, partition_key=f"key {number % 7}")
         await producer.flush()
 
-        await until(lambda: sum(map(len, got)) >= copies * 100)
+        await eventually(lambda: sum(map(len, got)) >= copies * 100)
         for worker in workers:
             worker.cancel()
         assert sorted(chain.from_iterable(got)) == sorted(wanted * copies)

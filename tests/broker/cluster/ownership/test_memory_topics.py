@@ -17,7 +17,8 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotOwner, NotSupport
 from magnetar.topic import TopicName
 from metadata.topics import TopicRepository
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, world
+from tests.support.waiting import eventually
 
 NAME = "non-persistent://public/default/ticks"
 EARLIEST = InitialPosition.EARLIEST
@@ -77,7 +78,7 @@ async def test_subscriptions_filters_seeks_and_redelivery_work_as_ever() -> None
             for _ in range(2)
         ]
         assert await everything.receive(4) == [b"0", b"1", b"2", b"3"]
-        await until(lambda: sum(len(one.payloads) for one in shared) == 4)
+        await eventually(lambda: sum(len(one.payloads) for one in shared) == 4)
 
         assert (
             await everything.acknowledge(cumulative=position_of(everything.deliveries[1])) is None
@@ -86,9 +87,9 @@ async def test_subscriptions_filters_seeks_and_redelivery_work_as_ever() -> None
         again = await subscriber_of(node, "all")
         assert await again.receive(2) == [b"2", b"3"], "the subscription stayed"
         again.session.redeliver([position_of(again.deliveries[0])])
-        await until(lambda: again.payloads.count(b"2") == 2)
+        await eventually(lambda: again.payloads.count(b"2") == 2)
         await again.session.seek(MessagePosition(receipts[1].ledger_id, receipts[1].entry_id))
-        await until(lambda: again.payloads[-3:] == [b"1", b"2", b"3"])
+        await eventually(lambda: again.payloads[-3:] == [b"1", b"2", b"3"])
         reader = await subscriber_of(node, "", initial_position=EARLIEST)
         assert await reader.receive(4) == [b"0", b"1", b"2", b"3"]
 
@@ -214,7 +215,7 @@ async def test_topics_move_when_brokers_come_and_go() -> None:
         here = names[moved.index(True)]
         await (await publisher_of(second, topic=here)).publish(b"x")
         await made.stop(second)
-        await until(lambda: len(first.broker.directory.all()) == 1)
+        await eventually(lambda: len(first.broker.directory.all()) == 1)
         await (await publisher_of(first, topic=here)).publish(b"y")
 
 
@@ -277,7 +278,7 @@ async def test_what_makes_no_sense_is_refused_clearly() -> None:
         publisher = await publisher_of(node)
 
         publisher.session.publish(publisher.batch(b"later", deliver_at_ms=[1 << 41]))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
 
         refused = publisher.receipts[0].error
         assert isinstance(refused, NotSupported) and "not persistent" in str(refused)

@@ -21,7 +21,8 @@ from magnetar.topic import TopicName
 from metadata.store import SessionState
 from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies, parse_changes
-from tests.broker.world import TOPIC, Publisher, Subscriber, settle, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, settle, world
+from tests.support.waiting import eventually
 
 ONE, TWO, THREE = "127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"
 
@@ -68,7 +69,7 @@ async def test_a_dead_owners_topics_are_taken_at_once() -> None:
         await (await Publisher.open(one)).publish(b"x")
         subscriber = await Subscriber.open(one)
         await made.kill(one)
-        await until(lambda: len(two.broker.directory.all()) == 1)
+        await eventually(lambda: len(two.broker.directory.all()) == 1)
 
         assert (await two.broker.lookup(SYSTEM, "orders")).owner_address == TWO
 
@@ -112,7 +113,7 @@ async def test_an_owner_that_refuses_loses_its_topic_and_learns_of_it() -> None:
 
         assert found.owner_address == TWO
         assert (await two.topic()).guarded_dispatch_blocked() is None
-        await until(lambda: bool(publisher.ended))
+        await eventually(lambda: bool(publisher.ended))
         assert one.broker.registry.get(TOPIC) is None
         assert (await one.broker.lookup(SYSTEM, "orders")).owner_address == TWO
 
@@ -145,7 +146,7 @@ async def test_takeovers_are_limited_for_each_topic() -> None:
         assert (await two.broker.lookup(SYSTEM, "orders", ONE)).owner_address == TWO
         one.probe.result = ProbeResult.REFUSED
         assert (await one.broker.lookup(SYSTEM, "orders", TWO)).owner_address == ONE
-        await until(lambda: two.broker.registry.get(TOPIC) is None)
+        await eventually(lambda: two.broker.registry.get(TOPIC) is None)
 
         assert (await two.broker.lookup(SYSTEM, "orders", ONE)).owner_address == ONE
         two.clock.ahead_s += 6
@@ -204,10 +205,10 @@ async def test_a_lost_session_closes_everything_and_a_new_incarnation_comes_back
         before = node.broker.incarnation
 
         node.session.expire()
-        await until(lambda: bool(publisher.ended))
+        await eventually(lambda: bool(publisher.ended))
         with pytest.raises(ConnectionFailed):
             await Publisher.open(node)
-        await until(lambda: node.broker.serving)
+        await eventually(lambda: node.broker.serving)
 
         assert node.session.state is SessionState.CONNECTED
         assert node.broker.incarnation != before
@@ -228,7 +229,7 @@ async def test_idle_topics_are_unloaded_and_come_back() -> None:
         publisher.session.close()
 
         one.clock.ahead_s += 1_000
-        await until(lambda: len(one.broker.registry) == 0)
+        await eventually(lambda: len(one.broker.registry) == 0)
         await settle()
 
         record, _ = await made.ground.topics.get(TOPIC)
@@ -266,10 +267,10 @@ async def test_changed_policies_reach_loaded_topics() -> None:
         await administration.change_namespace_policies(
             "public", "default", parse_changes(["max_message_size_bytes=1024"])
         )
-        await until(lambda: topic.policies.max_message_size_bytes == 1024)
+        await eventually(lambda: topic.policies.max_message_size_bytes == 1024)
 
         publisher.session.publish(publisher.batch(b"x" * 2_000))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         assert isinstance(publisher.receipts[0].error, MessageTooLarge)
 
 
@@ -279,7 +280,7 @@ async def test_of_two_brokers_that_find_a_topic_unowned_the_slower_lets_it_be() 
         await (await Publisher.open(first)).publish(b"x")
         quick, slow = await made.broker("b2"), await made.broker("b3")
         await made.kill(first)
-        await until(lambda: slow.broker.directory.get(BrokerId("b1")) is None)
+        await eventually(lambda: slow.broker.directory.get(BrokerId("b1")) is None)
         decided, go_on = asyncio.Event(), asyncio.Event()
         resolve = slow.resolver.resolve
 

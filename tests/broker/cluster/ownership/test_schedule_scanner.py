@@ -10,7 +10,8 @@ from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.scheduled_topics import ScheduledTopics
 from tests.broker.topic.schedule.scheduled import HOUR_MS, schedule
-from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, World, settle, world
+from tests.support.waiting import eventually
 
 NEVER_BY_ITSELF = BrokerLimits(schedule_scan_interval_s=3_600.0, idle_unload_s=0.0)
 
@@ -32,12 +33,12 @@ async def scheduled_in_an_hour(made: World, name: str = "b1") -> Node:
 
 async def fires(node: Node) -> None:
     """The topic, which nobody asked this broker for, stores what has become due meanwhile."""
-    await until(lambda: node.broker.registry.get(TOPIC) is not None)
+    await eventually(lambda: node.broker.registry.get(TOPIC) is not None)
     topic = node.broker.registry.get(TOPIC)
     assert topic is not None
     node.clock.wall_offset_ms += HOUR_MS
     topic.schedule.fire()
-    await until(lambda: topic.log.end_ordinal == 1)
+    await eventually(lambda: topic.log.end_ordinal == 1)
 
 
 async def test_brokers_that_all_began_anew_find_it() -> None:
@@ -75,7 +76,7 @@ async def test_an_owner_whose_topic_failed_loads_it_again() -> None:
         node = await scheduled_in_an_hour(made)
         topic = await node.topic()
         topic.fail(ConnectionFailed("its ledger cannot go on"))
-        await until(lambda: node.broker.registry.get(TOPIC) is None)
+        await eventually(lambda: node.broker.registry.get(TOPIC) is None)
 
         await node.broker.parts.schedule_scanner.scan()
 
@@ -87,7 +88,7 @@ async def test_of_several_brokers_one_loads_it() -> None:
         owner = await scheduled_in_an_hour(made)
         others = [await made.broker(name, limits=NEVER_BY_ITSELF) for name in ("b2", "b3", "b4")]
         await made.kill(owner)
-        await until(lambda: any(one.broker.registry.get(TOPIC) for one in others))
+        await eventually(lambda: any(one.broker.registry.get(TOPIC) for one in others))
         await settle()
 
         for one in others:
@@ -181,8 +182,8 @@ async def test_a_broker_whose_session_was_lost_loads_it_again() -> None:
         incarnation = node.broker.incarnation
 
         node.session.expire()
-        await until(lambda: not node.broker.serving)
-        await until(lambda: node.broker.serving)
+        await eventually(lambda: not node.broker.serving)
+        await eventually(lambda: node.broker.serving)
         assert node.broker.incarnation != incarnation
 
         await fires(node)

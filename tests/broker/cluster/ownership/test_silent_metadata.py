@@ -6,7 +6,8 @@ from broker.settings import BrokerLimits
 from magnetar import Client, ConsumerType
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
-from tests.broker.world import TOPIC, Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 
 async def pass_through(publisher, subscriber, count):
@@ -87,14 +88,14 @@ async def test_an_owner_whose_session_ended_unnoticed_completes_nothing_and_join
         incarnation = old.broker.incarnation
         old.session.suspend()
         await made.ground.embedded.end_session(old.session.session_id)
-        await until(lambda: new.broker.directory.get("b1") is None)
+        await eventually(lambda: new.broker.directory.get("b1") is None)
         successor = await Subscriber.open(new, shared=True)
 
         publisher.session.publish(publisher.batch(b"fenced"))
         assert await subscriber.acknowledge(*positions_of(subscriber.deliveries)) is not None
-        await until(lambda: bool(publisher.ended))
+        await eventually(lambda: bool(publisher.ended))
         old.session.expire()
-        await until(lambda: old.broker.serving and old.broker.incarnation != incarnation)
+        await eventually(lambda: old.broker.serving and old.broker.incarnation != incarnation)
 
         await (await Publisher.open(new)).publish(b"next")
         assert await successor.receive(2) == [b"kept", b"next"]

@@ -12,7 +12,8 @@ from broker.cluster.ownership.ownership import PROBE_KEPT_S, ProbeResult
 from broker.cluster.ownership.takeover_limiter import WAVE_INTERVAL_S, TakeoverLimiter
 from broker.settings import BrokerLimits
 from metadata.topics import Owner
-from tests.broker.world import TOPIC, TestClock, until, world
+from tests.broker.world import TOPIC, TestClock, world
+from tests.support.waiting import eventually
 
 TOPICS = [f"{TOPIC}-{number}" for number in range(8)]
 OWNER_ADDRESS = "127.0.0.1:7001"
@@ -89,10 +90,10 @@ async def test_topics_above_the_rate_wait_and_stay_with_an_owner_that_recovers(m
     registry = node.broker.registry
 
     results = await report(node, TOPICS, wait=False)
-    await until(lambda: len(registry) == 2)
+    await eventually(lambda: len(registry) == 2)
     node.probe.result = later
     clock.step(4)
-    await until(lambda: not registry.busy_names())
+    await eventually(lambda: not registry.busy_names())
 
     assert all(result.here and result.loading for result in results)
     assert len(registry) == taken
@@ -105,10 +106,10 @@ async def test_neither_waves_nor_dispatch_wait_after_the_session_of_the_owner_ha
     await report(node, TOPICS, wait=False)
 
     await made.kill(made.nodes[0])
-    await until(lambda: len(node.broker.directory.all()) == 1)
+    await eventually(lambda: len(node.broker.directory.all()) == 1)
     clock.step(0)
 
-    await until(lambda: len(registry) == len(TOPICS))
+    await eventually(lambda: len(registry) == len(TOPICS))
     assert not any(topic.guarded_dispatch_blocked() for topic in registry.all())
 
 

@@ -15,7 +15,8 @@ from metadata.topics import LedgerInfo, TopicRecord
 from tenants.administration import TenantAdministration
 from tenants.policies import BacklogQuotaPolicy, TopicPolicies
 from tests.broker.prepared_topics import FAST, prepared
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, world
+from tests.support.waiting import eventually
 
 
 async def consumed_and_unloaded(made: World, policies: TopicPolicies) -> Node:
@@ -210,7 +211,9 @@ async def test_policies_of_the_topic_itself_count() -> None:
         )
         node.clock.wall_offset_ms = 61_000
         kept = node.resolver._cache._cache
-        await until(lambda: f"topic {TOPIC}" not in kept or kept[f"topic {TOPIC}"].value is None)
+        await eventually(
+            lambda: f"topic {TOPIC}" not in kept or kept[f"topic {TOPIC}"].value is None
+        )
 
         assert await visited(node) == 1
         assert await ledgers_kept(made) == 0

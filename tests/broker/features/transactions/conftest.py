@@ -10,7 +10,8 @@ from broker.api.transactions import Status
 from broker.features.transactions.api import TransactionHandle
 from broker.settings import TransactionLimits
 from magnetar.entry import with_transaction
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, world
+from tests.support.waiting import eventually
 
 LIMITS = TransactionLimits(resolve_interval_s=0.02)
 OTHER = "persistent://public/default/other"
@@ -38,7 +39,7 @@ class Transaction:
         publisher = await Publisher.open(self.node, topic=topic)
         batch = publisher.batch(*payloads, **columns)
         publisher.session.publish(with_transaction(batch, self.handle.transaction_id))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         publisher.session.close(permanently=True)
         return publisher.receipts[0]
 
@@ -65,7 +66,9 @@ async def read_all(node: Node, topic: str = TOPIC, **options) -> list[bytes]:
     )
     if (last := await reader.session.last_message()) is not None:
         wanted = last.ledger_id, last.entry_id
-        await until(lambda: any((x.ledger_id, x.entry_id) == wanted for x in reader.deliveries))
+        await eventually(
+            lambda: any((x.ledger_id, x.entry_id) == wanted for x in reader.deliveries)
+        )
     reader.session.close()
     return reader.payloads
 

@@ -13,7 +13,8 @@ from magnetar.dead_letter import ABORTED_REASON
 from magnetar.errors import TransactionConflict
 from tests.broker.features.transactions.conftest import RELOADS, Transaction, publish, reload
 from tests.broker.features.transactions.test_acknowledging import backlog, in_entries
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until
+from tests.broker.world import Publisher, Subscriber, positions_of, settle
+from tests.support.waiting import eventually
 
 INPUTS = b"a", b"b", b"c", b"d"
 
@@ -153,7 +154,7 @@ async def test_the_next_owner_protects_what_a_client_returns_after_a_move(node):
     again = await Subscriber.open(node, permits=0, joining=Joining.RECONNECTING)
 
     again.session.negative([a, b], reason=ABORTED_REASON)
-    await until((await node.topic()).subscription_named("s").aborts.snapshot)
+    await eventually((await node.topic()).subscription_named("s").aborts.snapshot)
     await again.acknowledge(cumulative=d)
 
     assert await backlog(node) == 2

@@ -17,7 +17,8 @@ from magnetar.errors import (
 )
 from tenants.policies import UNLIMITED, TopicPolicies
 from tests.broker.features.transactions.conftest import RELOADS, Transaction, publish, reload
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until
+from tests.broker.world import Publisher, Subscriber, positions_of, settle
+from tests.support.waiting import eventually
 
 KINDS = pytest.mark.parametrize("kind", [SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED])
 
@@ -228,7 +229,7 @@ async def test_a_seek_cancels_pending_acknowledgements(node):
     await transaction.acknowledge(*positions)
 
     await (await node.topic()).subscription_named("s").seek(None, InitialPosition.EARLIEST, 0)
-    await until(lambda: len(subscriber.payloads) == 6)
+    await eventually(lambda: len(subscriber.payloads) == 6)
     await transaction.commit()
 
     assert await backlog(node) == 3

@@ -34,7 +34,8 @@ from tests.broker.features.transactions.conftest import (
     read_all,
     reload,
 )
-from tests.broker.world import TOPIC, Subscriber, until
+from tests.broker.world import TOPIC, Subscriber
+from tests.support.waiting import eventually
 
 
 @RELOADS
@@ -139,7 +140,7 @@ async def test_a_join_that_arrives_after_the_commit_cannot_abort_its_messages(ma
     await reload(node, "crash")
 
     topic = await node.topic()
-    await until(lambda: not topic.log.transactions.open)
+    await eventually(lambda: not topic.log.transactions.open)
     assert await read_all(node) == [b"a"]
 
 
@@ -162,7 +163,7 @@ async def test_deleting_a_participant_or_the_coordinator_leaves_no_transaction_o
     await node.broker.lifecycle.delete(first.coordinator, force=True)
 
     topic = await node.topic()
-    await until(lambda: not topic.log.transactions.open)
+    await eventually(lambda: not topic.log.transactions.open)
     assert await read_all(node) == [b"a", b"after"]
     with pytest.raises(TransactionNotFound):
         await second.commit()

@@ -13,7 +13,8 @@ from broker.settings import TransactionLimits
 from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import MagnetarError
 from tests.broker.features.transactions.conftest import Transaction, read_all
-from tests.broker.world import TOPIC, settle, until
+from tests.broker.world import TOPIC, settle
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -74,7 +75,7 @@ async def test_a_commit_has_no_effect_until_it_is_durable(nodes, monkeypatch, wh
         patch.setattr(topic.state, "checkpoint", partial(hold, topic.state.checkpoint))
         patch.setattr(topic, "write_state", partial(hold, topic.write_state))
         commit = asyncio.create_task(transaction.commit())
-        await until(lambda: bool(held) or commit.done())
+        await eventually(lambda: bool(held) or commit.done())
         await settle()
         assert (await read_all(nodes[0]), commit.done()) == ([], False)
     for write in held:

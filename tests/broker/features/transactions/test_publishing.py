@@ -19,7 +19,8 @@ from tests.broker.features.transactions.conftest import (
     read_all,
     reload,
 )
-from tests.broker.world import TOPIC, Subscriber, positions_of, settle, until
+from tests.broker.world import TOPIC, Subscriber, positions_of, settle
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("cache_bytes", [1 << 20, 0])
@@ -123,7 +124,7 @@ async def test_peeking_and_getting_show_neither_open_nor_aborted_messages(node):
 async def compact(node) -> None:
     topic = await node.topic()
     await topic.compactor.request()
-    await until(lambda: not topic.compactor.is_running)
+    await eventually(lambda: not topic.compactor.is_running)
     assert topic.compactor.stats().status == "SUCCESS"
 
 
@@ -168,7 +169,7 @@ async def test_a_terminated_topic_ends_after_its_open_transaction(node):
 
     await transaction.commit()
 
-    await until(lambda: bool(subscriber.events))
+    await eventually(lambda: bool(subscriber.events))
     assert subscriber.payloads == [b"a"]
 
 

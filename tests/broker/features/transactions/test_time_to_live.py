@@ -12,7 +12,8 @@ from tenants.policies import TopicPolicies
 from tests.broker.features.transactions.conftest import Transaction, publish, reload
 from tests.broker.features.transactions.test_acknowledging import backlog, received
 from tests.broker.topic.subscriptions.test_expiry import MINUTE, maintained
-from tests.broker.world import Subscriber, until
+from tests.broker.world import Subscriber
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("how", ["stays", "crash", "snapshot", "unload"])
@@ -67,7 +68,7 @@ async def test_a_pending_message_does_not_expire_until_the_abort(made):
     await Subscriber.open(node)
 
     subscription = (await node.topic()).subscription_named("s")
-    await until(lambda: not subscription.backlog_messages)
+    await eventually(lambda: not subscription.backlog_messages)
 
 
 def test_many_releases_are_merged_to_slightly_later_ones():

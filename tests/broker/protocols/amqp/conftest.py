@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import time
 from contextlib import ExitStack, suppress
 
 import pika
@@ -10,6 +9,7 @@ import pytest
 from pika.exceptions import AMQPError
 
 from tests.broker.protocols.pulsar.cluster import running_cluster
+from tests.support.waiting import eventually_blocking
 
 WAIT_S = 60
 REAL = os.environ.get("REAL_RABBITMQ")
@@ -94,11 +94,13 @@ def count(channel, queue) -> int:
     return channel.queue_declare(queue, passive=True).method.message_count
 
 
-def until(channel, condition) -> None:
-    deadline_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        channel.connection.process_data_events(0.005)
+def process_events_until(channel, condition) -> None:
+    eventually_blocking(
+        condition,
+        timeout_s=WAIT_S,
+        pause_s=0,
+        between=lambda: channel.connection.process_data_events(0.005),
+    )
 
 
 class Inbox(list):
@@ -110,5 +112,5 @@ class Inbox(list):
         self.tag = channel.basic_consume(queue, lambda _, *one: self.append(one), **options)
 
     def bodies(self, expected: int) -> list[bytes]:
-        until(self.channel, lambda: len(self) >= expected)
+        process_events_until(self.channel, lambda: len(self) >= expected)
         return [body for _, _, body in self]

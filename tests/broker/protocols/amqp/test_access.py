@@ -15,9 +15,9 @@ from broker.protocols.amqp.methods import Method
 from magnetar.errors import ConsumerBusy
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.certificates import Authority
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 

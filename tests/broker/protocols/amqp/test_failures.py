@@ -23,10 +23,10 @@ from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
 from metadata.levels import LEVEL
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.broker.protocols.amqp.test_returned_messages import BODIES, Sink
 from tests.client.resizing.keyed import WAIT_MS
+from tests.support.waiting import eventually
 
 NAMESPACE = "persistent://public/default"
 HOW = pytest.mark.parametrize("how", ["abandon", "unload"])

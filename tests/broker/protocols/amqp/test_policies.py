@@ -9,8 +9,8 @@ from tests.broker.protocols.amqp.conftest import (
     declare,
     drained,
     ours,
+    process_events_until,
     publish,
-    until,
 )
 
 pytestmark = ours
@@ -32,14 +32,14 @@ def test_a_running_queue_follows_its_policy(queues, here, there, is_temporary):
     queues.set_policy(QueuePolicy(queue, queue, to_dead))
     there.basic_reject(inbox[0][0].delivery_tag, requeue=False)
     assert inbox.bodies(2) == [b"a", b"b"]
-    until(here, lambda: count(here, dead) == 1)
+    process_events_until(here, lambda: count(here, dead) == 1)
 
     queues.set_policy(QueuePolicy(queue, queue, to_dead | {"max-length-bytes": 1}))
     assert count(here, queue) == 1
     queues.set_policy(QueuePolicy(queue, queue, to_dead | {"message-ttl": 1}))
     assert drained(here, queue) == [b"d"]  # it arrived without a time to live
     publish(here, queue, b"short-lived")
-    until(here, lambda: count(here, dead) == 3)
+    process_events_until(here, lambda: count(here, dead) == 3)
     assert drained(here, dead) == [b"a", b"c", b"short-lived"]
 
     queues.delete_policy(queue)

@@ -11,8 +11,8 @@ from tests.broker.protocols.amqp.conftest import (
     drained,
     exchange,
     new_name,
+    process_events_until,
     publish,
-    until,
 )
 from tests.broker.protocols.amqp.test_exchanges import refused
 
@@ -49,7 +49,9 @@ def test_a_global_prefetch_covers_all_consumers_of_the_channel(here, there):
     inboxes = [Inbox(there, one) for one in queues]
     for queue in queues:
         publish(here, queue, *"abc")
-    until(there, lambda: sum(map(len, inboxes)) >= 3 == sum(count(there, one) for one in queues))
+    process_events_until(
+        there, lambda: sum(map(len, inboxes)) >= 3 == sum(count(there, one) for one in queues)
+    )
     there.basic_ack(0, multiple=True)
 
     assert [one.bodies(3) for one in inboxes] == [[b"a", b"b", b"c"]] * 2
@@ -65,7 +67,7 @@ def test_deliveries_outlive_a_cancel_and_a_purge_but_not_their_channel(here, the
     there.basic_ack(1)
     there.close()
 
-    until(here, lambda: count(here, queue))
+    process_events_until(here, lambda: count(here, queue))
     assert drained(here, queue) == [b"b"]
 
 
@@ -83,7 +85,7 @@ def test_recover_and_an_unknown_tag(here):
     publish(here, queue := declare(here), b"a")
     here.basic_get(queue)
     here.basic_recover(requeue=True)
-    until(here, lambda: count(here, queue))
+    process_events_until(here, lambda: count(here, queue))
     assert here.basic_get(queue)[0].redelivered
     here.basic_ack(9)
     with refused(406):
@@ -115,7 +117,7 @@ def test_a_consumer_is_told_when_its_queue_is_deleted(here, there, is_temporary)
         here.connection.channel().queue_delete(queue, if_unused=True)
     here.queue_delete(queue)
 
-    until(there, lambda: cancels)
+    process_events_until(there, lambda: cancels)
 
 
 def test_a_queue_that_is_declared_again_is_new(here, there):
@@ -139,7 +141,7 @@ def test_an_exclusive_queue_belongs_to_its_connection(connect, there):
     assert drained(owner, queue) == [b"a"]
     owner.connection.close()
 
-    until(there, lambda: not exists(there.connection, queue))
+    process_events_until(there, lambda: not exists(there.connection, queue))
 
 
 @pytest.mark.parametrize("durable", [False, True])
@@ -150,7 +152,7 @@ def test_an_auto_delete_queue_ends_with_its_last_consumer(here, there, durable):
     assert here.queue_declare(queue, passive=True).method.consumer_count == 1
     there.basic_cancel(second.tag)
 
-    until(here, lambda: not exists(here.connection, queue))
+    process_events_until(here, lambda: not exists(here.connection, queue))
 
 
 def test_an_unused_queue_expires(here):
@@ -163,7 +165,7 @@ def test_an_unused_queue_expires(here):
             return True
         return here.connection.sleep(0.05)
 
-    until(here, has_ended)
+    process_events_until(here, has_ended)
     assert not exists(here.connection, queue)
 
 

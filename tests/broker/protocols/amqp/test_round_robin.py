@@ -2,7 +2,13 @@
 
 import pytest
 
-from tests.broker.protocols.amqp.conftest import Inbox, count, declare, publish, until
+from tests.broker.protocols.amqp.conftest import (
+    Inbox,
+    count,
+    declare,
+    process_events_until,
+    publish,
+)
 
 
 class Workers:
@@ -25,7 +31,7 @@ class Workers:
         self._publisher.tx_commit()
 
     def shares(self, total: int) -> list[list[int]]:
-        until(self._publisher, lambda: sum(map(len, self.inboxes)) >= total)
+        process_events_until(self._publisher, lambda: sum(map(len, self.inboxes)) >= total)
         return [[int(body) for _, _, body in one] for one in self.inboxes]
 
 

@@ -17,8 +17,8 @@ from broker.protocols.kafka.messages.acls import DescribeAclsRequest
 from magnetar.errors import Unauthorized
 from magnetar.topic import TopicName
 from tests.broker.access.guarded import bearer, client, get
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.test_security import SALES, grant, logged_in, node, password
+from tests.support.waiting import eventually
 
 __all__ = ["node"]
 

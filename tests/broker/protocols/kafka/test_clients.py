@@ -17,6 +17,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, Ne
 from magnetar import HashingScheme
 from magnetar.sending.routing import hash_of
 from tests.broker.protocols.pulsar.cluster import running_cluster
+from tests.support.waiting import eventually_blocking
 
 WAIT_S = 60
 VALUES = [b"%d" % number * 20 for number in range(200)]
@@ -48,12 +49,6 @@ def topic(admin):
     return name
 
 
-def until(condition) -> None:
-    deadline_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, "the condition did not become true"
-
-
 def produce(settings, topic: str, values=VALUES, **more) -> list:
     producer, results = confluent_kafka.Producer(settings | more), []
     for value in values:
@@ -73,8 +68,10 @@ def consumer(settings, topic: str, **more):
 
 def consume(count: int, *consumers) -> list:
     found = []
-    until(
-        lambda: [found.extend(one.consume(100, 0.02)) for one in consumers] and len(found) >= count
+    eventually_blocking(
+        lambda: [found.extend(one.consume(100, 0.02)) for one in consumers] and len(found) >= count,
+        timeout_s=WAIT_S,
+        pause_s=0,
     )
     assert not any(one.error() for one in found)
     return found
@@ -123,13 +120,25 @@ def test_a_commit_keeps_its_leader_epoch_and_a_consumer_continues_from_it(settin
 )
 def test_members_share_the_partitions_and_take_over(settings, topic, more):
     with consumer(settings, topic, **more) as staying:
-        until(lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4)
+        eventually_blocking(
+            lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4,
+            timeout_s=WAIT_S,
+            pause_s=0,
+        )
         with consumer(settings, topic, **more) as leaving:
             both = staying, leaving
-            until(lambda: [x.poll(0.05) or len(x.assignment()) for x in both] == [2, 2])
+            eventually_blocking(
+                lambda: [x.poll(0.05) or len(x.assignment()) for x in both] == [2, 2],
+                timeout_s=WAIT_S,
+                pause_s=0,
+            )
             produce(settings, topic)
             assert sorted(one.value() for one in consume(len(VALUES), *both)) == sorted(VALUES)
-        until(lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4)
+        eventually_blocking(
+            lambda: staying.poll(0.05) is None and len(staying.assignment()) == 4,
+            timeout_s=WAIT_S,
+            pause_s=0,
+        )
 
 
 @pytest.mark.extended
@@ -160,7 +169,7 @@ def test_a_group_rolls_to_the_consumer_protocol_and_back(
                 static = {"group.instance.id": name} if is_static else {}
                 members[name] = stack.enter_context(consumer(settings, topic, **more, **static))
                 if len(members) == 2:
-                    until(is_settled)
+                    eventually_blocking(is_settled, timeout_s=WAIT_S, pause_s=0)
             assert admin.describe_consumer_groups([topic])[topic].result(WAIT_S).type.name == kind
 
 
@@ -171,12 +180,20 @@ def test_a_static_member_restarts_without_a_rebalance(settings, topic):
             consumer(settings, topic, **quick, **{"group.instance.id": "a"})
         )
         with consumer(settings, topic, **quick, **{"group.instance.id": "b"}) as second:
-            until(lambda: [x.poll(0.05) or len(x.assignment()) for x in (first, second)] == [2, 2])
+            eventually_blocking(
+                lambda: [x.poll(0.05) or len(x.assignment()) for x in (first, second)] == [2, 2],
+                timeout_s=WAIT_S,
+                pause_s=0,
+            )
             before = second.assignment()
 
         # The first member does not poll, so no rebalance could end.
         with consumer(settings, topic, **quick, **{"group.instance.id": "b"}) as again:
-            until(lambda: again.poll(0.05) or again.assignment() == before)
+            eventually_blocking(
+                lambda: again.poll(0.05) or again.assignment() == before,
+                timeout_s=WAIT_S,
+                pause_s=0,
+            )
 
 
 @pytest.mark.extended
@@ -225,9 +242,9 @@ def test_commits_and_deletions_can_be_read_from_consumer_offsets(settings, admin
         partitions = monitor.list_topics(name, WAIT_S).topics[name].partitions
         monitor.assign([TopicPartition(name, index, 0) for index in partitions])
         member.commit(offsets=[TopicPartition(topic, 2, 7, "note")], asynchronous=False)
-        until(lambda: has_read(1))
+        eventually_blocking(lambda: has_read(1), timeout_s=WAIT_S, pause_s=0)
         admin.delete_consumer_groups([topic])[topic].result(WAIT_S)
-        until(lambda: has_read(2))
+        eventually_blocking(lambda: has_read(2), timeout_s=WAIT_S, pause_s=0)
 
     layout = {3: ">qi2x4s", 4: ">qix4s"}[values[0][1]]  # Kafka 4 writes compact strings
     assert struct.unpack_from(layout, values[0], 2) == (7, -1, b"note")
@@ -322,12 +339,20 @@ def test_consumers_reach_the_end_of_a_partition_that_ends_with_aborts(servers, s
     with consumer(settings, topic, **{"max.partition.fetch.bytes": 1}) as reader:
         assert [one.value() for one in consume(1, reader)] == [b"kept"]
         end = reader.get_watermark_offsets(first, WAIT_S)[1]
-        until(lambda: reader.poll(0.02) is None and reader.position([first])[0].offset == end)
+        eventually_blocking(
+            lambda: reader.poll(0.02) is None and reader.position([first])[0].offset == end,
+            timeout_s=WAIT_S,
+            pause_s=0,
+        )
         assert reader.commit(asynchronous=False)[0].offset == end
 
     options = {"isolation_level": "read_committed", "max_partition_fetch_bytes": 1}
     with closing(kafka.KafkaConsumer(bootstrap_servers=servers, **options)) as reader:
         reader.assign([first := kafka.TopicPartition(topic, 0)])
         reader.seek(first, 0)
-        until(lambda: found.extend(reader.poll(20).get(first, ())) or reader.position(first) == end)
+        eventually_blocking(
+            lambda: found.extend(reader.poll(20).get(first, ())) or reader.position(first) == end,
+            timeout_s=WAIT_S,
+            pause_s=0,
+        )
     assert [one.value for one in found] == [b"kept"]

@@ -9,10 +9,10 @@ from broker.protocols.kafka.messages import acls, cluster, inspection, maintenan
 from broker.protocols.kafka.topics import BROKER, DELETE, SET
 from tenants.acl_index import CLUSTER_NAME, OPERATIONS
 from tests.broker.access.guarded import client
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.test_inspection import producers, sizes
 from tests.broker.protocols.kafka.test_security import grant, logged_in, node
 from tests.sim.kafka.wire import batch, produce
+from tests.support.waiting import eventually
 
 __all__ = ["node"]
 

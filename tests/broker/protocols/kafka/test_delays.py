@@ -10,9 +10,9 @@ from broker.topic.publishing.publishing import Publishing
 from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 IN_A_DAY = (DELAY, b"86400000")
 MAX_SEQUENCE = (1 << 31) - 1
@@ -23,7 +23,7 @@ def allow(raw, sdk, loaded):
     async def set_policy(value: bool, **more) -> None:
         await sdk.admin.policies.set({"kafka_delay_headers": value, **more}, topic="t")
         await raw.fetch("t")
-        await until(lambda: loaded().policies.kafka_delay_headers == value)
+        await eventually(lambda: loaded().policies.kafka_delay_headers == value)
 
     return set_policy
 
@@ -71,7 +71,7 @@ async def test_a_due_record_loses_only_its_delay_header(raw, allow, loaded, code
     result = await raw.produce("t", batch(*delayed, *plain, compress=compress, attributes=code))
 
     assert (result.error, result.base_offset) == (0, -1)
-    await until(lambda: loaded().log.end_ordinal == 2 * len(plain))
+    await eventually(lambda: loaded().log.end_ordinal == 2 * len(plain))
     found = [(*one[:3], [*one[3]]) for one in await records_in(raw)]
     assert found == [(*one[:3], [*one[3]]) for one in plain] * 2
 
@@ -155,7 +155,7 @@ async def test_the_next_owner_completes_a_half_stored_batch(raw, allow, loaded, 
     with monkeypatch.context() as patch:
         patch.setattr(Publishing, "_resume_held", lambda *_: None)
         raw.send(wire.produce("t", mixed))
-        await until(lambda: loaded().schedule.count == 2)
+        await eventually(lambda: loaded().schedule.count == 2)
         loaded().abandon()
         assert (await raw.receive()).topics[0].partitions[0].error == Code.NOT_LEADER_OR_FOLLOWER
 

@@ -18,9 +18,9 @@ from broker.topic.state.offset_state import MAX_MARKS, OffsetState
 from ledger.writer_handle import LedgerWriterHandle
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 LATEST, EARLIEST = -1, -2
 
@@ -37,7 +37,7 @@ async def test_a_fetch_waits_for_any_of_its_partitions(node, raw, loaded):
     await raw.create("wide", 3)
     async with connected(node.kafka_address) as consumer:
         consumer.send(wire.fetch("wide", [0, 0, 0], wait_ms=60_000))
-        await until(lambda: (one := loaded("wide-partition-2")) and one.in_use)
+        await eventually(lambda: (one := loaded("wide-partition-2")) and one.in_use)
 
         await raw.produce("wide", batch(b"a"), 2)
 
@@ -65,7 +65,7 @@ async def test_a_fetch_does_not_wait_once_a_partition_has_reached_its_limit(
 
 async def test_a_waiting_fetch_ends_when_its_partition_moves(raw, sdk, loaded):
     raw.send(wire.fetch("t", [0], wait_ms=60_000))
-    await until(lambda: loaded() and loaded().in_use)
+    await eventually(lambda: loaded() and loaded().in_use)
 
     await sdk.admin.topics.unload("t")
 
@@ -224,7 +224,7 @@ async def test_only_a_compacted_topic_hides_replaced_records(raw, sdk, loaded, p
     for pairs in ([(b"a", b"1"), (b"b", b"1")], [(b"c", b"1")], [(b"a", b"2"), (b"c", None)]):
         await raw.produce("c", batch(*((1, key, value, ()) for key, value in pairs)))
     await sdk.admin.topics.compact("c")
-    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await eventually(lambda: loaded("c-partition-0").log.compacted_run is not None)
     await raw.produce("c", batch((1, b"a", b"3", ())))
 
     found = []
@@ -271,17 +271,17 @@ async def test_compacted_records_free_their_log_and_outlast_the_policy(raw, sdk,
         await raw.produce("c", batch((1, key, b"old", ())))
     await sdk.admin.topics.compact("c")
     topic = loaded("c-partition-0")
-    await until(lambda: topic.log.compacted_run is not None)
+    await eventually(lambda: topic.log.compacted_run is not None)
     await topic.maintain()
     assert topic.log.managed.entries <= 1
 
     changes = topics.ConfigChanges(2, "c", [topics.ConfigChange("cleanup.policy", 0, "delete")])
     await raw.call(topics.IncrementalAlterConfigsRequest([changes]))
-    await until(lambda: not topic.compactor.has_policy)
+    await eventually(lambda: not topic.compactor.has_policy)
     for _ in range(2):
         await raw.produce("c", batch((1, b"a", b"new", ())))
     await sdk.admin.topics.compact("c")
-    await until(lambda: topic.log.compacted_run.horizon == 5)
+    await eventually(lambda: topic.log.compacted_run.horizon == 5)
 
     assert topic.policies.retention_minutes == -1
     assert await raw.values("c") == {2: b"old", 3: b"new", 4: b"new"}

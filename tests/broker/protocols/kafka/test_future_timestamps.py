@@ -6,8 +6,8 @@ import pytest
 
 from broker.protocols.kafka.messages import topics
 from tenants.timestamps import max_ahead_ms
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 MINUTE_MS = 60_000
 PARTITION = "f-partition-0"
@@ -28,7 +28,7 @@ def start_after(node, raw, sdk, loaded, monkeypatch):
         ahead_ms[0] = minutes * MINUTE_MS
         for _ in range(3):
             await (topic := loaded(PARTITION)).retention.apply()
-            await until(lambda one=topic: not one.compactor.is_running)
+            await eventually(lambda one=topic: not one.compactor.is_running)
         return (await raw.offset("f", -2)).offset
 
     return move
@@ -61,7 +61,7 @@ async def test_a_compacted_record_is_kept_too(node, raw, sdk, loaded, start_afte
     await raw.create("f", configs=EXPIRING | {"cleanup.policy": "compact,delete"})
     await produce(node, raw, sdk, {b"a": 0}, {b"replaced": 0, b"b": 30}, {b"replaced": 0})
     await sdk.admin.topics.compact("f")
-    await until(lambda: loaded(PARTITION).log.compacted_run is not None)
+    await eventually(lambda: loaded(PARTITION).log.compacted_run is not None)
 
     assert [await start_after(one) for one in (2, 29, 32)] == [1, 1, 4]
 
@@ -77,7 +77,7 @@ async def limit_to(raw, topic, minutes: int) -> None:
     change = topics.ConfigChange(MAX_AHEAD, 0, str(minutes * MINUTE_MS))
     request = topics.IncrementalAlterConfigsRequest([topics.ConfigChanges(2, "f", [change])])
     assert not (await raw.call(request)).resources[0].error
-    await until(lambda: max_ahead_ms(topic.policies) == minutes * MINUTE_MS)
+    await eventually(lambda: max_ahead_ms(topic.policies) == minutes * MINUTE_MS)
 
 
 @pytest.mark.parametrize("remedy", ["lower the limit", "delete the record"])

@@ -15,11 +15,10 @@ from magnetar import Client
 from magnetar.errors import NotOwner, ResourceInUse
 from magnetar.topic import TopicName
 from tests.broker.access.guarded import get
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka.wire import batch, fetch
+from tests.support.waiting import eventually
 
 DAY_MS = 24 * 3_600_000
 
@@ -111,7 +110,7 @@ async def test_a_waiting_join_is_sent_to_the_next_coordinator(node, raw, sdk, lo
     await raw.join_alone("g")
     protocols = [groups.GroupProtocol("range")]
     raw.send(groups.JoinGroupRequest("g", 60_000, 60_000, "", None, "consumer", protocols), 3)
-    await until(
+    await eventually(
         lambda: (
             len(loaded(topic_of("g")).features.get(Groups).coordinator.describe("g").members) == 2
         )
@@ -143,7 +142,7 @@ async def test_a_commit_does_not_apply_to_a_topic_that_was_created_again(raw, lo
 
     assert (await raw.committed("g", "t")).offset == -1
     assert (await raw.call(commits.OffsetFetchRequest("g", None), 7)).topics == []
-    await until(lambda: not loaded(topic_of("g")).features.get(Groups).coordinator.in_use)
+    await eventually(lambda: not loaded(topic_of("g")).features.get(Groups).coordinator.in_use)
     await raw.fetch("t")
     assert not group_backlogs(loaded())
 
@@ -183,7 +182,7 @@ async def test_the_lag_is_in_statistics_metrics_and_the_console(node, raw, sdk, 
     async with connected(node.kafka_address) as producer:
         await producer.produce("t", batch(b"a", b"b", b"c"))
     await raw.commit("<g>", "t", 1)
-    await until(lambda: group_backlogs(loaded()) and not loaded().publishing.producers)
+    await eventually(lambda: group_backlogs(loaded()) and not loaded().publishing.producers)
 
     assert [(x.name, x.backlog_messages) for x in (await sdk.admin.topics.stats("t")).groups] == [
         ("<g>", 2)
@@ -197,14 +196,14 @@ async def test_the_lag_is_in_statistics_metrics_and_the_console(node, raw, sdk, 
             await sdk.admin.topics.delete(topic, allow_internal=True)
 
     await raw.call(groups.DeleteGroupsRequest(["<g>"]))
-    await until(lambda: not group_backlogs(loaded()))
+    await eventually(lambda: not group_backlogs(loaded()))
 
 
 async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
     made, node, raw, loaded, monkeypatch
 ):
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as there:
-        await until(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
+        await eventually(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
         await raw.create("wide", 8)
         wanted = [commits.CommitTopic("wide", [commits.CommitPartition(n, 0) for n in range(8)])]
         with monkeypatch.context() as patch:
@@ -218,7 +217,7 @@ async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
             await one.committed("g", "wide")
 
         everywhere = (node.broker.registry, other.broker.registry)
-        await until(
+        await eventually(
             lambda: sum(len(group_backlogs(x)) for one in everywhere for x in one.all()) == 8
         )
 
@@ -230,7 +229,7 @@ async def test_without_retention_a_group_keeps_what_a_subscription_has_consumed(
     for value in (b"a", b"b", b"c"):
         await raw.produce("plain", batch(value))
     await raw.commit("g", "plain", 1)
-    await until(lambda: group_backlogs(loaded("plain")))
+    await eventually(lambda: group_backlogs(loaded("plain")))
 
     await sdk.admin.subscriptions.clear_backlog("plain", "s")
     await loaded("plain").state.compact()
@@ -249,7 +248,7 @@ async def test_a_group_deletes_nothing_by_committing(raw, sdk, loaded):
     for value in (b"a", b"b"):
         await raw.produce("plain", batch(value))
     await raw.commit("g", "plain", 2)
-    await until(lambda: group_backlogs(loaded("plain")))
+    await eventually(lambda: group_backlogs(loaded("plain")))
 
     await loaded("plain").maintain()
 
@@ -285,7 +284,7 @@ async def test_a_partition_that_is_removed_and_added_again_inherits_no_commit(ma
         wanted = [commits.CommitTopic("w", [commits.CommitPartition(1, 2)])]
         await raw.call(commits.OffsetCommitRequest("g", topics=wanted))
         removed = node.broker.registry.get("persistent://public/default/w-partition-1")
-        await until(lambda: not removed.publishing.producers)
+        await eventually(lambda: not removed.publishing.producers)
         await sdk.admin.topics.truncate("w")
         await sdk.admin.topics.resize("w", 1)
 

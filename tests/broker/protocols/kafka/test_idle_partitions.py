@@ -11,9 +11,9 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import records, topics
 from broker.topic.fetching.fetcher import Fetcher
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -45,7 +45,7 @@ async def test_only_a_changed_partition_is_read_in_any_order(raw, monkeypatch, v
 
 async def test_an_idle_partition_wakes_a_waiting_fetch(node, idle, loaded):
     idle.send(wire.fetch("t", [2], wait_ms=60_000))
-    await until(lambda: loaded().fetcher.waiting)
+    await eventually(lambda: loaded().fetcher.waiting)
     async with connected(node.kafka_address) as producer:
         await producer.produce("t", batch(b"c"))
 

@@ -15,8 +15,8 @@ from broker.topic.fetching.fetcher import Fetcher
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_transactions import Producer
-from tests.ledger.cluster import until
 from tests.sim.kafka.wire import TIME_MS, batch
+from tests.support.waiting import eventually
 
 DAY_MS = 86_400_000
 
@@ -61,7 +61,7 @@ async def test_the_highest_timestamp_is_not_that_of_a_replaced_record(raw, sdk, 
         await raw.produce("c", timed(TIME_MS + time_ms, key=key))
 
     await sdk.admin.topics.compact("c")
-    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await eventually(lambda: loaded("c-partition-0").log.compacted_run is not None)
 
     assert await highest(raw, "c") == (1, TIME_MS + 5)
 
@@ -76,7 +76,7 @@ async def test_a_record_without_a_timestamp_does_not_get_that_of_its_batch(
     assert (await highest(raw, "c"), (await raw.offset("c", 3)).offset) == ((2, 9), 1)
 
     await sdk.admin.topics.compact("c")
-    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await eventually(lambda: loaded("c-partition-0").log.compacted_run is not None)
 
     assert (await highest(raw, "c"), (await raw.offset("c", 3)).offset) == ((2, 9), 2)
     fetched = MemoryRecords(bytes((await raw.fetch("c")).records)).next_batch()
@@ -102,7 +102,7 @@ async def test_an_aborted_highest_timestamp_causes_no_scan_of_the_log(raw, loade
     await producer.send(b"open")
     assert (await highest(raw), await highest(raw, "t", True)) == ((40, TIME_MS), (-1, -1))
     await producer.end(False)
-    await until(lambda: not loaded().log.transactions.open)
+    await eventually(lambda: not loaded().log.transactions.open)
     offsets, read = [], Fetcher.read
     monkeypatch.setattr(Fetcher, "read", lambda *given: offsets.append(given[1]) or read(*given))
 
@@ -151,7 +151,7 @@ async def test_producers_are_described_with_their_open_transactions_after_a_cras
 
     assert (await producers(raw)).producers == [in_transaction, idempotent]
     await producer.end(True)
-    await until(lambda: not loaded().log.transactions.open)
+    await eventually(lambda: not loaded().log.transactions.open)
     assert [one.transaction_start for one in (await producers(raw)).producers] == [-1, -1]
     assert [(await producers(raw, *key)).error for key in (("t", 1), ("u", 0), ("a b", 0))] == [
         *[Code.UNKNOWN_TOPIC_OR_PARTITION] * 2,
@@ -162,7 +162,7 @@ async def test_producers_are_described_with_their_open_transactions_after_a_cras
 async def test_a_forgotten_producer_is_described_while_its_transaction_is_open(node, raw, loaded):
     async with connected(node.kafka_address) as earlier:
         await (producer := await Producer.start(earlier)).send(b"a")
-    await until(lambda: not loaded().publishing.producers)
+    await eventually(lambda: not loaded().publishing.producers)
     assert loaded().state.sources.expire(node.broker.clock.wall_ms() + DAY_MS, 1)
 
     [found] = (await producers(raw)).producers
@@ -200,7 +200,7 @@ async def test_sizes_are_known_without_loading_and_after_a_crash(raw, sdk, loade
 
 async def test_each_partition_is_described_only_by_its_leader(made, node, raw):
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as second:
-        await until(lambda: len(node.broker.directory.all()) == 2)
+        await eventually(lambda: len(node.broker.directory.all()) == 2)
         await raw.create("u", 12)
         wanted = maintenance.TopicPartitions("u", range(12))
 

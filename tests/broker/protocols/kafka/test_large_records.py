@@ -10,8 +10,8 @@ from metadata.levels import GONE_S, LARGE_MESSAGES
 from tenants.policies import MAX_MESSAGE_SIZE_BYTES, MIB, OLD_MAX_MESSAGE_SIZE_BYTES
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 MAX_BYTES = "max.message.bytes"
 TOPIC_RESOURCE = 2
@@ -41,7 +41,7 @@ async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
         topic = node.broker.registry.get("persistent://public/default/t-partition-0")
 
         node.broker.parts.level.hold(LARGE_MESSAGES - 1, GONE_S)
-        await until(lambda: topic.policies.max_message_size_bytes == MAX_MESSAGE_SIZE_BYTES)
+        await eventually(lambda: topic.policies.max_message_size_bytes == MAX_MESSAGE_SIZE_BYTES)
 
         limit = await reported_limit(raw)
         largest = bytes(limit - (len(wire.batch(value)) - len(value)))

@@ -9,7 +9,7 @@ from magnetar.runtime.network import Address
 from metadata.brokers import KAFKA
 from tests.broker.protocols.kafka.conftest import KAFKA as OPTIONS
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 OUTSIDE = Address("gate.example", 19_092)
 
@@ -23,7 +23,7 @@ async def test_a_listener_s_port_gives_its_addresses_and_leaves_out_brokers_with
         connected(one.kafka_address) as inside,
         connected(Address(LOOPBACK, port)) as outside,
     ):
-        await until(lambda: len(one.broker.directory.all()) == 2)
+        await eventually(lambda: len(one.broker.directory.all()) == 2)
         await inside.create("t", 16)
         groups = FindCoordinatorRequest(keys=[f"group-{number}" for number in range(16)])
 

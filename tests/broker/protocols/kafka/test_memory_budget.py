@@ -4,9 +4,9 @@ import asyncio
 
 from broker.protocols.kafka import connection
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 VALUE = bytes(100_000)
 
@@ -20,7 +20,7 @@ async def test_a_fetch_gets_one_batch_while_deliveries_have_no_room(node, raw):
         assert [*wire.values_in((await raw.fetch("t", 0)).records)] == [0]
 
     assert [*wire.values_in((await raw.fetch("t", 0)).records)] == [0, 1, 2]
-    await until(lambda: not deliveries.taken_bytes)
+    await eventually(lambda: not deliveries.taken_bytes)
 
 
 async def test_only_a_large_produce_request_waits_before_it_is_read(node, raw):
@@ -28,10 +28,10 @@ async def test_only_a_large_produce_request_waits_before_it_is_read(node, raw):
     with requests.holding("public", requests.max_bytes):
         await raw.produce("t", batch(b"small"))
         producing = asyncio.ensure_future(raw.produce("t", batch(VALUE)))
-        await until(lambda: requests.has_waiters)
+        await eventually(lambda: requests.has_waiters)
 
     assert (await producing).base_offset == 1
-    await until(lambda: not requests.taken_bytes)
+    await eventually(lambda: not requests.taken_bytes)
 
 
 async def test_a_client_that_stalls_inside_a_request_does_not_keep_others_waiting(
@@ -44,13 +44,13 @@ async def test_a_client_that_stalls_inside_a_request_does_not_keep_others_waitin
     frame = wire.request_frame(wire.header_for(request), request)
     async with connected(node.kafka_address) as stalled:
         stalled.writer.write(frame[:100])
-        await until(lambda: requests.taken_bytes)
+        await eventually(lambda: requests.taken_bytes)
         await asyncio.sleep(0.05)
         assert requests.taken_bytes, "it may take its time while nobody waits"
 
         assert (await raw.produce("t", batch(VALUE))).base_offset == 0
 
-    await until(lambda: not requests.taken_bytes)
+    await eventually(lambda: not requests.taken_bytes)
 
 
 async def test_a_partition_that_a_full_response_left_out_is_not_taken_for_idle(node, raw):
@@ -70,4 +70,4 @@ async def test_refused_requests_return_their_memory(node, raw):
     assert (await raw.produce("t", batch(VALUE)[:-1] + b"x")).error
     assert (await raw.produce("t", batch(VALUE), index=7)).error
 
-    await until(lambda: not any(node.broker.memory.used_bytes().values()))
+    await eventually(lambda: not any(node.broker.memory.used_bytes().values()))

@@ -13,9 +13,9 @@ from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.test_publish_calls import calls_per_message, total
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 MAX_SEQUENCE = (1 << 31) - 1
 
@@ -213,11 +213,11 @@ async def test_idle_and_disconnected_producers_leave_the_topic(node, raw, sdk, l
     async with connected(node.kafka_address) as other:
         await other.produce("t", numbered(0))
         assert [one.protocol for one in (await sdk.admin.topics.stats("t")).producers] == ["kafka"]
-    await until(lambda: not loaded().publishing.producers)
+    await eventually(lambda: not loaded().publishing.producers)
 
     monkeypatch.setattr("broker.protocols.kafka.produce.IDLE_S", 0.01)
     await raw.produce("t", numbered(1))
-    await until(lambda: not loaded().publishing.producers)
+    await eventually(lambda: not loaded().publishing.producers)
     assert (await raw.produce("t", numbered(1))).base_offset == 1
 
 

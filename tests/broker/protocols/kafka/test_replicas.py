@@ -13,8 +13,8 @@ from tenants.members import ClusterMembers
 from tenants.policies import TopicPolicies
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 INVALID = Code.INVALID_REPLICA_ASSIGNMENT
 
@@ -104,7 +104,7 @@ async def test_the_factor_outlasts_growth_but_not_the_topic(raw):
 
 async def test_a_reassignment_changes_the_factor_and_moves_nothing(made, node, raw):
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as second:
-        await until(lambda: len(node.broker.directory.all()) == 2)
+        await eventually(lambda: len(node.broker.directory.all()) == 2)
         await create(raw, 2)
         leader, follower = (await raw.metadata("r")).partitions[0].replicas
 

@@ -10,7 +10,6 @@ from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
 from magnetar import MessageId
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_groups import DAY_MS, listed
 from tests.broker.protocols.kafka.test_transactions import (
@@ -19,8 +18,8 @@ from tests.broker.protocols.kafka.test_transactions import (
     committed_values,
     stable_offset,
 )
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 
 def subscription(topics: str, user_data: bytes = b"") -> bytes:
@@ -105,7 +104,7 @@ async def test_a_waiting_fetch_gets_nothing_of_a_transaction_that_is_aborted(nod
         request = wire.fetch("t", [0], 60_000)
         request.isolation_level = 1
         reader.send(request)
-        await until(lambda: loaded().fetcher and loaded().fetcher.waiting)
+        await eventually(lambda: loaded().fetcher and loaded().fetcher.waiting)
         await producer.end(False)
 
         content = (await reader.receive()).topics[0].partitions[0].records
@@ -117,7 +116,7 @@ async def test_a_producer_continues_after_the_topic_has_forgotten_it(node, raw, 
     fields = {"producer_id": 7, "producer_epoch": 0}
     async with connected(node.kafka_address) as earlier:
         await earlier.produce("t", wire.batch(b"a", base_sequence=0, **fields))
-    await until(lambda: not loaded().publishing.producers)
+    await eventually(lambda: not loaded().publishing.producers)
     assert loaded().state.sources.expire(node.broker.clock.wall_ms() + DAY_MS, 1)
 
     assert (await raw.produce("t", wire.batch(b"b", base_sequence=1, **fields))).base_offset == 1

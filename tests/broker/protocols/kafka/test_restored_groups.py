@@ -9,10 +9,10 @@ import confluent_kafka
 import pytest
 
 from demo.ports import free_port
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.test_restores import Cluster, serves
 from tests.features.embedded_cluster import BROKERS, Options
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 WAIT_S = 60
 

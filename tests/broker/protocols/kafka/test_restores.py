@@ -15,7 +15,6 @@ from broker.protocols.kafka.errors import Code
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
 from magnetar.entry import kafka
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_share_groups import starts, take
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
@@ -24,6 +23,7 @@ from tests.chaos.traffic import read_log
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
+from tests.support.waiting import eventually
 
 BROKER = BROKERS[0]
 

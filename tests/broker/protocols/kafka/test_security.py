@@ -15,13 +15,13 @@ from broker.settings import AuthenticationLimits
 from magnetar.entry.kafka import TRANSACTIONAL
 from tests.broker.access.guarded import KEY, access, client, prepare
 from tests.broker.access.test_providers import users
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_share_groups import WAIT_MS, take
 from tests.certificates import Authority
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 SALES = "shop/sales"
 

@@ -23,7 +23,6 @@ from metadata.store import child_names
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.test_transactions import Producer
-from tests.ledger.cluster import until
 from tests.sim.kafka.share_member import (
     ACCEPT,
     REJECT,
@@ -34,6 +33,7 @@ from tests.sim.kafka.share_member import (
     partitions_in,
 )
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 WAIT_MS = 20_000
 LOG_APPEND_TIME = 1
@@ -241,7 +241,7 @@ async def test_parts_of_a_large_batch_keep_their_offsets(raw, join):
 async def test_a_new_group_starts_where_its_config_says(node, raw, join, reset, first):
     await raw.produce("t", batch(b"old"))
     stored_ms = node.broker.clock.wall_ms()
-    await until(lambda: node.broker.clock.wall_ms() > stored_ms)
+    await eventually(lambda: node.broker.clock.wall_ms() > stored_ms)
     assert not await configure(raw, {"share.auto.offset.reset": reset})
 
     member = await join("m")
@@ -391,7 +391,7 @@ async def test_a_new_group_gets_what_compaction_has_kept(raw, sdk, join, loaded)
     for pairs in ([(b"a", b"1"), (b"b", b"2")], [(b"a", b"3")], [(b"c", b"4")]):
         await raw.produce("c", batch(*((1, key, value, ()) for key, value in pairs)))
     await sdk.admin.topics.compact("c")
-    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await eventually(lambda: loaded("c-partition-0").log.compacted_run is not None)
     await loaded("c-partition-0").maintain()
     await configure(raw, EARLIEST)
 
@@ -428,7 +428,7 @@ async def test_offsets_and_the_group_change_only_without_members(raw, sdk, join)
 
 async def test_offsets_are_described_and_changed_at_other_brokers(made, node, raw):
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as there:
-        await until(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
+        await eventually(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
         await raw.create("wide", 8)
         for index in range(8):
             for one in (raw, there):
@@ -521,7 +521,7 @@ async def test_a_compacted_batch_keeps_its_type_of_timestamp(raw, sdk, join, loa
     for keys in ([b"a", b"b"], [b"a"], [b"c"]):
         await raw.produce("c", batch(*((1, key, key, ()) for key in keys)))
     await sdk.admin.topics.compact("c")
-    await until(lambda: loaded("c-partition-0").log.compacted_run is not None)
+    await eventually(lambda: loaded("c-partition-0").log.compacted_run is not None)
     await loaded("c-partition-0").maintain()
     await configure(raw, EARLIEST)
 
@@ -536,7 +536,7 @@ async def test_a_burst_in_one_batch_is_shared_among_waiting_members(raw, join, l
     assert all([await has_nothing(one) for one in members])
     fetches = asyncio.gather(*(take(one, 1) for one in members))
     [subscription] = loaded().state.subscriptions.values()
-    await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+    await eventually(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
 
     await raw.produce("t", batch(*[b"job"] * 40))
 

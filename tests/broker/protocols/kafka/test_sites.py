@@ -17,7 +17,6 @@ from broker.topic.topic import Topic
 from magnetar.cli.admin.topic_report import report
 from magnetar.topic import TopicName
 from metadata.levels import REPLICATED_GROUPS
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.broker.protocols.kafka.test_share_groups import take
@@ -25,6 +24,7 @@ from tests.broker.protocols.kafka.test_transactions import Producer
 from tests.broker.topic.replication.clusters import LIMITS, Cluster, clusters
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
+from tests.support.waiting import eventually
 
 DAY_MS = 86_400_000
 

@@ -8,11 +8,10 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import acls, cluster, maintenance, topics
 from broker.settings import KafkaLimits
 from metadata.levels import LEVEL
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 WEEK_MINUTES = 7 * 24 * 60
 
@@ -29,7 +28,7 @@ async def alter(raw, name: str, value: str | None, operation: int = 0) -> int:
 
 async def test_metadata_loads_nothing_and_only_the_leader_serves(made, node, raw):
     async with made.broker("b2", **KAFKA) as other, connected(other.kafka_address) as there:
-        await until(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
+        await eventually(lambda: all(len(x.broker.directory.all()) == 2 for x in (node, other)))
         await raw.create("wide", 16)
 
         response = await raw.call(cluster.MetadataRequest([cluster.WantedTopic(name="wide")]))

@@ -16,10 +16,9 @@ from broker.protocols.kafka.messages import transactions as txn
 from magnetar import InitialPosition
 from magnetar.entry import kafka
 from tests.broker.access.guarded import get
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka.raw import RawClient, connected
-from tests.ledger.cluster import until
 from tests.sim.kafka import wire
+from tests.support.waiting import eventually
 
 
 @dataclass
@@ -187,7 +186,7 @@ async def test_a_commit_wakes_a_waiting_fetch(node, raw, loaded):
         request = wire.fetch("t", [0], wait_ms=60_000)
         request.isolation_level = 1
         reader.send(request)
-        await until(lambda: loaded().fetcher is not None and loaded().fetcher.waiting)
+        await eventually(lambda: loaded().fetcher is not None and loaded().fetcher.waiting)
         await producer.end(True)
 
         assert wire.values_in((await reader.receive()).topics[0].partitions[0].records) == {0: b"a"}
@@ -216,7 +215,7 @@ async def test_a_new_instance_fences_the_old_one_and_aborts_its_transaction(node
 async def test_a_timeout_fences_the_producer_until_it_asks_for_a_new_epoch(node, raw):
     producer = await Producer.start(raw, timeout_ms=1)
     await producer.add()
-    await until(lambda: node.broker.parts.transactions.counters.timed_out)
+    await eventually(lambda: node.broker.parts.transactions.counters.timed_out)
 
     assert await producer.add() == await producer.end(True) == Code.PRODUCER_FENCED
     again = await Producer.start(raw, known=producer.identity[1:])

@@ -10,9 +10,9 @@ from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
 from metadata.levels import NO_BOUND
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
 from tests.broker.protocols.mqtt.test_failures import HOW, numbers, offline
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(

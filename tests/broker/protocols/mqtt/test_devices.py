@@ -19,11 +19,11 @@ from magnetar.admin.inspection_values import Subject
 from magnetar.admin.pages import PageRequest
 from magnetar.cli.app import app as cli
 from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
 from tests.broker.protocols.mqtt.test_resuming import watching, wills_of, without_owner
+from tests.support.waiting import eventually
 
 extended = pytest.mark.extended
 ADMINISTRATIVE_ACTION = 0x98

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT
 from tests.broker.protocols.mqtt.test_failures import offline
+from tests.support.waiting import eventually
 
 
 async def test_an_offline_session_does_not_get_an_erased_value_that_others_got(cluster):

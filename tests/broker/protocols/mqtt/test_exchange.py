@@ -25,13 +25,13 @@ from magnetar.admin.acl_values import Acl
 from magnetar.errors import EntryDamaged, NotSupported
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import QUICK, access, client, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.amqp import test_access as amqp_access
 from tests.broker.protocols.amqp.test_failures import short_leases
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
 from tests.broker.protocols.mqtt.test_access import OWN, as_role
+from tests.support.waiting import eventually
 
 __all__ = ["made", "short_leases"]
 

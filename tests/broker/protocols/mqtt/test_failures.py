@@ -11,9 +11,9 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar import InitialPosition
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.fuzz import fuzz
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
+from tests.support.waiting import eventually
 
 HOW = pytest.mark.parametrize("how", ["abandon", "unload", "snapshot"])
 WAIT_MS = 60_000

@@ -13,8 +13,8 @@ from broker.protocols.mqtt.connection import MAX_PENDING_BYTES
 from broker.protocols.mqtt.fields import Reader, binary
 from broker.protocols.mqtt.packets import MAX_FILTERS, Codec
 from broker.settings import MqttLimits
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, read_properties
+from tests.support.waiting import eventually
 
 
 class NotIterable(dict):

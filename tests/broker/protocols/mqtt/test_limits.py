@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from magnetar.errors import ConsumerBusy, ProducerBusy
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
+from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number for number in range(20)]
 QUOTA_EXCEEDED = 0x97

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 
 async def test_small_messages_go_on_within_the_minimum_credit(cluster):
@@ -24,7 +24,9 @@ async def test_a_large_message_waits_for_room(cluster):
 
     with requests.holding("public", requests.max_bytes):
         publishing = asyncio.ensure_future(publisher.publish("a", b"small", bytes(100_000)))
-        await until(lambda: requests.has_waiters and requests.taken_bytes == requests.max_bytes)
+        await eventually(
+            lambda: requests.has_waiters and requests.taken_bytes == requests.max_bytes
+        )
 
     assert await publishing == 0
-    await until(lambda: not requests.taken_bytes)
+    await eventually(lambda: not requests.taken_bytes)

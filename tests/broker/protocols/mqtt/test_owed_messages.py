@@ -5,10 +5,10 @@ import pytest
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from broker.topic.retention import owed_copies, owed_keeper
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT
 from tests.broker.protocols.mqtt.test_failures import offline
+from tests.support.waiting import eventually
 
 NO_RETENTION = {"retention_minutes": 1, "retention_bytes": 0}
 TELEMETRY = bytes(10_000)

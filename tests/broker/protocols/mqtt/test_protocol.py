@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import time
 from contextlib import AsyncExitStack
 from itertools import cycle
 
@@ -17,6 +16,7 @@ from magnetar.runtime.network import Address
 from tests.broker.protocols.mqtt.raw import PERSISTENT, WAIT_S, Closed, Will, connected, packet
 from tests.broker.protocols.pulsar.cluster import running_cluster
 from tests.chaos.mqtt_device import loop
+from tests.support.waiting import eventually_blocking
 
 REAL = os.environ.get("REAL_MQTT")
 VERSIONS = pytest.mark.parametrize("version", [3, 4, 5])
@@ -61,20 +61,21 @@ def test_paho_publishes_at_one_broker_and_receives_at_another(addresses, t, vers
     clients[0].on_subscribe = lambda *_: events.append("subscribed")
     clients[0].on_message = lambda _client, _data, one: events.append((one.qos, one.payload))
 
-    def until(condition) -> None:
-        deadline_s = time.monotonic() + WAIT_S
-        while not condition():
-            assert time.monotonic() < deadline_s and not any(map(loop, clients))
+    def poll() -> None:
+        assert not any(map(loop, clients))
+
+    def poll_until(condition) -> None:
+        eventually_blocking(condition, timeout_s=WAIT_S, pause_s=0, between=poll)
 
     try:
         for one, address in zip(clients, cycle(addresses)):
             one.connect(address.host, address.port)
-        until(lambda: all(one.is_connected() for one in clients))
+        poll_until(lambda: all(one.is_connected() for one in clients))
         clients[0].subscribe(f"{t}/#", 2)
-        until(lambda: events)
+        poll_until(lambda: events)
         for qos, payload in enumerate(sent):
-            until(clients[1].publish(f"{t}/a", payload, qos).is_published)
-        until(lambda: len(events) > len(sent))
+            poll_until(clients[1].publish(f"{t}/a", payload, qos).is_published)
+        poll_until(lambda: len(events) > len(sent))
         assert events == ["subscribed", *enumerate(sent)]
     finally:
         for one in clients:

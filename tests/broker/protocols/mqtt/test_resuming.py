@@ -10,10 +10,10 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import NotOwner, TopicNotFound
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
 from tests.broker.protocols.mqtt.test_failures import HOW, numbers
+from tests.support.waiting import eventually
 
 WILLS = "wills"
 

@@ -16,9 +16,9 @@ from ledger.retained_store import RetainedStore
 from magnetar.errors import EntryNotFound, NotEnoughBookies
 from metadata.levels import NO_BOUND
 from metadata.retained import NO_RETAINED
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
+from tests.support.waiting import eventually
 
 SMALL = MqttLimits(retained_bytes=32 << 10)
 """About six messages fill a run."""

@@ -15,7 +15,6 @@ from magnetar.errors import InvalidArgument, MessageNotFound, Unauthorized
 from magnetar.mqtt_filters import covers, filter_grant_topic
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import QUICK, access, client, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.mqtt.raw import PERSISTENT
 from tests.broker.protocols.mqtt.test_access import TOPIC, as_role
 from tests.broker.protocols.mqtt.test_retained import (
@@ -25,6 +24,7 @@ from tests.broker.protocols.mqtt.test_retained import (
     stored_of,
     until_stored,
 )
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 

@@ -6,10 +6,11 @@ import pytest
 
 from broker.features.mqtt.feature import Mqtt
 from magnetar.errors import NotSupported
-from tests.broker.peers.sites import eventually, sites, stored
+from tests.broker.peers.sites import sites, stored
 from tests.broker.peers.test_failover import fail_over, replicate
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import Will, connected
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

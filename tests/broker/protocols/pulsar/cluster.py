@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from itertools import count
@@ -15,6 +14,7 @@ import pytest
 import magnetar.sync
 from broker.node import BrokerNode
 from tests.broker.machine import machine
+from tests.support.waiting import eventually_blocking
 
 WAIT_MS = 30_000
 QUIET_MS = 200
@@ -90,7 +90,7 @@ def send_batch(producer, payloads, keys=None) -> None:
         key = {"partition_key": keys[number]} if keys else {}
         producer.send_async(payload, lambda result, _id: results.append(result), **key)
     producer.flush()
-    until(lambda: len(results) == len(payloads))
+    eventually_blocking(lambda: len(results) == len(payloads))
     assert set(results) == {pulsar.Result.Ok}
 
 
@@ -112,11 +112,3 @@ def expect_nothing(consumer) -> None:
 
 def numbers(first: int, end: int) -> list[bytes]:
     return [b"%d" % number for number in range(first, end)]
-
-
-def until(condition) -> None:
-    for _ in range(3_000):
-        if condition():
-            return
-        time.sleep(0.01)
-    raise AssertionError("the condition did not become true")

@@ -13,10 +13,10 @@ from broker.topic.dispatch.chunk_tracker import MAX_CHUNKS
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.entry import pulsar
 from magnetar.errors import InvalidPayload
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 from tests.client.entry.pulsar_batches import framed, single
+from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
 A, B = (Random(seed).randbytes(300) * 3 for seed in (1, 2))

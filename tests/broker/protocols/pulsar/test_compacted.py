@@ -18,15 +18,15 @@ from tests.broker.protocols.pulsar.cluster import (
     expect_nothing,
     received,
     send_batch,
-    until,
 )
+from tests.support.waiting import eventually_blocking
 
 LATEST = [b"b1", b"d1", b"a2", b"c3"]
 
 
 def compact(sdk, topic) -> None:
     sdk.admin.topics.compact(topic)
-    until(lambda: sdk.admin.topics.stats(topic).compaction.status == "SUCCESS")
+    eventually_blocking(lambda: sdk.admin.topics.stats(topic).compaction.status == "SUCCESS")
 
 
 @pytest.fixture
@@ -98,7 +98,7 @@ def test_a_consumer_acknowledges_what_is_left_of_each_batch(client, sdk, compact
 
     assert data(found) == LATEST
     expect_nothing(consumer)
-    until(lambda: not sdk.admin.subscriptions.stats(compacted, "s").backlog_messages)
+    eventually_blocking(lambda: not sdk.admin.subscriptions.stats(compacted, "s").backlog_messages)
 
 
 def test_a_table_view_of_pulsar_follows_a_compacted_topic(client, sdk, compacted):
@@ -108,7 +108,7 @@ def test_a_table_view_of_pulsar_follows_a_compacted_topic(client, sdk, compacted
     with sdk.create_producer(compacted) as producer:
         producer.send(magnetar.TOMBSTONE, partition_key="c")
 
-    until(lambda: len(view) == 3)
+    eventually_blocking(lambda: len(view) == 3)
     view.close()
 
 

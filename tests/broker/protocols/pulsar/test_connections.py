@@ -20,9 +20,9 @@ from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import framed, single
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/t"
 

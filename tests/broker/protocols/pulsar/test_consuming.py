@@ -21,12 +21,12 @@ from tests.broker.protocols.pulsar.cluster import (
     numbers,
     received,
     send_batch,
-    until,
 )
+from tests.support.waiting import eventually_blocking
 
 
 def until_no_backlog(sdk, topic) -> None:
-    until(lambda: not sdk.admin.subscriptions.stats(topic, "s").backlog_messages)
+    eventually_blocking(lambda: not sdk.admin.subscriptions.stats(topic, "s").backlog_messages)
 
 
 def spread(consumers, messages: int) -> list[list]:
@@ -41,7 +41,7 @@ def spread(consumers, messages: int) -> list[list]:
                     consumer.acknowledge(own[-1])
         return sum(map(len, found)) >= messages
 
-    until(has_all)
+    eventually_blocking(has_all)
     return found
 
 
@@ -188,7 +188,7 @@ def test_the_client_sends_dead_letters_to_a_topic_with_a_subscription(client, to
     for _ in range(2):
         consumer.negative_acknowledge(consumer.receive(WAIT_MS))
 
-    until(lambda: read_all(client.create_reader(f"{topic}-dead", MessageId.earliest)))
+    eventually_blocking(lambda: read_all(client.create_reader(f"{topic}-dead", MessageId.earliest)))
     assert data(received(client.subscribe(f"{topic}-dead", "kept"), 1)) == [b"x"]
 
 
@@ -299,7 +299,7 @@ def test_what_a_pulsar_consumer_left_of_a_batch_goes_to_the_sdk(client, sdk, top
 def test_a_burst_in_one_batch_is_shared_among_idle_consumers(client, sdk, topic, family):
     consumers = [client.subscribe(topic, "s", ConsumerType.Shared) for _ in range(4)]
     stats = sdk.admin.subscriptions.stats
-    until(lambda: all(one.permits for one in stats(topic, "s").consumers))
+    eventually_blocking(lambda: all(one.permits for one in stats(topic, "s").consumers))
 
     if family == "pulsar":
         send_batch(client.create_producer(topic, **BATCHED), numbers(0, 40))

@@ -14,9 +14,9 @@ from tests.broker.protocols.pulsar.cluster import (
     data,
     received,
     send_batch,
-    until,
 )
 from tests.broker.protocols.pulsar.test_compacted import compact, read_all
+from tests.support.waiting import eventually_blocking
 
 pytestmark = pytest.mark.parametrize("cluster", ["plain"], indirect=True)
 LEFT = [b"b1", b"d1", b"a2", b"c2", b"e2"]
@@ -27,9 +27,9 @@ def erase(cluster, sdk, topic) -> None:
         return next(filter(None, (one.broker.registry.get(topic) for one in cluster.nodes)))
 
     sdk.admin.policies.set({"compaction_max_lag_ms": 3_600_000}, topic=topic)
-    until(lambda: loaded().policies.compaction_max_lag_ms)
+    eventually_blocking(lambda: loaded().policies.compaction_max_lag_ms)
     compact(sdk, topic)
-    until(lambda: loaded().log.managed.record.compaction.erased_below)
+    eventually_blocking(lambda: loaded().log.managed.record.compaction.erased_below)
 
 
 @pytest.fixture

@@ -2,7 +2,7 @@
 
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 
 async def test_a_connection_with_a_blocked_producer_is_read_again_once_there_is_room(monkeypatch):
@@ -15,13 +15,13 @@ async def test_a_connection_with_a_blocked_producer_is_read_again_once_there_is_
         await client.open_producer(f"{TOPIC}-other", producer_id=2)
         client.publish(bytes(10_000))
         await client.expect("send_receipt")
-        await until(lambda: node.broker.registry.get(TOPIC).publishing.congested)
+        await eventually(lambda: node.broker.registry.get(TOPIC).publishing.congested)
         with batches.holding("public", batches.max_bytes):
             client.publish(bytes(100_000), sequence_id=1)
-            await until(lambda: batches.taken_bytes > batches.max_bytes)
+            await eventually(lambda: batches.taken_bytes > batches.max_bytes)
 
         client.publish(b"other", producer_id=2)
 
         assert (await client.expect("send_receipt")).producer_id == 2
         client.writer.transport.abort()
-        await until(lambda: not batches.taken_bytes)
+        await eventually(lambda: not batches.taken_bytes)

@@ -20,8 +20,8 @@ from tests.broker.protocols.pulsar.cluster import (
     numbers,
     received,
     send_batch,
-    until,
 )
+from tests.support.waiting import eventually_blocking
 
 Mode = pulsar.ProducerAccessMode
 
@@ -197,7 +197,7 @@ def test_encrypted_messages_pass_through(client, sdk, topic, tmp_path, delayed):
         send_batch(producer, numbers(0, 5))
 
     assert data(received(consumer, 5)) == numbers(0, 5)
-    until(lambda: not sdk.admin.subscriptions.stats(topic, "s").backlog_messages)
+    eventually_blocking(lambda: not sdk.admin.subscriptions.stats(topic, "s").backlog_messages)
 
 
 def test_refusals_have_pulsars_codes(client, sdk, topic):
@@ -217,7 +217,7 @@ def test_a_batch_that_can_never_be_stored_fails_and_the_next_is_stored(client, s
 
     for payload in (b"before", bytes(2_000), b"after"):
         producer.send_async(payload, lambda result, _id: results.append(result))
-    until(lambda: len(results) == 3)
+    eventually_blocking(lambda: len(results) == 3)
 
     assert results == [pulsar.Result.Ok, pulsar.Result.ChecksumError, pulsar.Result.Ok]
     assert data(received(client.subscribe(topic, "s", **EARLIEST), 2)) == [b"before", b"after"]
@@ -249,7 +249,7 @@ def test_nothing_is_lost_or_reordered_while_the_topic_moves(client, sdk, topic):
         producer.send_async(payload, lambda result, _id: results.append(result))
         if number % 300 == 150:
             sdk.admin.topics.unload(topic)
-    until(lambda: len(results) == 900)
+    eventually_blocking(lambda: len(results) == 900)
 
     assert set(results) == {pulsar.Result.Ok}
     assert sdk.admin.topics.stats(topic).messages == 900

@@ -16,11 +16,12 @@ from magnetar.enums import TlsMode
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client, prepare
 from tests.broker.access.test_providers import users
-from tests.broker.protocols.pulsar.cluster import SILENT, running_cluster, until
+from tests.broker.protocols.pulsar.cluster import SILENT, running_cluster
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import refusal
 from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider
+from tests.support.waiting import eventually_blocking
 
 __all__ = ["made"]
 
@@ -44,7 +45,7 @@ def test_the_python_client_renews_its_token_without_losing_its_producer(monkeypa
         producer = real.create_producer("t", "p")
         root = cluster.sdk_client(authentication=AuthenticationToken(KEY.sign({"sub": "root"})))
         before = root.admin.topics.stats("t").producers[0].epoch
-        until(lambda: issued[-1] > issued[0] + 5)
+        eventually_blocking(lambda: issued[-1] > issued[0] + 5)
         producer.send(b"x")
 
         assert root.admin.topics.stats("t").producers[0].epoch == before

@@ -8,9 +8,10 @@ from random import Random
 import pytest
 
 from broker.protocols.pulsar.consumers import CUMULATIVE
-from tests.broker.peers.sites import eventually, sites, stored
+from tests.broker.peers.sites import sites, stored
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.lifecycle.sites import ROOT_TOKEN, Site
+from tests.support.waiting import eventually
 
 LOGIN = {"auth_method": "token", "auth_data": ROOT_TOKEN.encode()}
 

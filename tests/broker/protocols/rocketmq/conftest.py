@@ -1,6 +1,5 @@
 """Two brokers. The first owns the topic `t`, and most tests use the second."""
 
-import asyncio
 from dataclasses import replace
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from broker.settings import RocketMqLimits
 from magnetar import Client
 from tests.broker.machine import machine
-from tests.broker.protocols.rocketmq.raw import WAIT_S, connected
+from tests.broker.protocols.rocketmq.raw import connected
 
 QUICK = RocketMqLimits(max_attempts=3, check_after_s=0, check_interval_s=0.02)
 TOPIC = "persistent://public/default/t"
@@ -54,12 +53,6 @@ async def at_owner(nodes):
 async def sdk(nodes):
     async with Client(f"magnetar://{nodes[1].address}") as one:
         yield one
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def kill(node) -> None:

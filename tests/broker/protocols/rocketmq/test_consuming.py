@@ -13,8 +13,9 @@ from broker.api.requests import OpenConsumer, Principal, PullRequest, Subscripti
 from broker.protocols.rocketmq import service_pb2 as pb
 from magnetar import ConsumerType, DeadLetterPolicy
 from metadata.brokers import ROCKETMQ
-from tests.broker.protocols.rocketmq.conftest import QUICK, TOPIC, kill, limits, until
+from tests.broker.protocols.rocketmq.conftest import QUICK, TOPIC, kill, limits
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Raw, Refused, bodies, connected
+from tests.support.waiting import eventually
 
 PUSH = {"auto_renew": True}
 
@@ -111,7 +112,7 @@ async def test_a_push_consumers_lease_is_renewed_until_it_closes(nodes, raw, at_
     await raw.send_all([raw.message("t", b"a"), raw.message("t", b"b")])
     first, _ = await raw.take("t", 2, **PUSH)
     await at_owner.ack(first)
-    await until(lambda: renewals(nodes[1]).count == 1)
+    await eventually(lambda: renewals(nodes[1]).count == 1)
 
     assert not await at_owner.receive("t", wait_ms=900)
     await raw.call("NotifyClientTermination", pb.Unread())
@@ -131,7 +132,7 @@ async def test_renewals_end_for_a_silent_or_stuck_consumer(nodes, raw, at_owner)
     await raw.take("t", **PUSH)
 
     assert attempts(await at_owner.take("t")) == [2]
-    await until(lambda: not renewals(nodes[1]).count)
+    await eventually(lambda: not renewals(nodes[1]).count)
 
 
 @limits(lease_s=0.1, client_timeout_s=3_600)
@@ -143,7 +144,7 @@ async def test_renewals_end_with_a_connection_that_may_have_lost_a_response(node
     ):
         await lost.take("t", attempt_id="1", **PUSH)
     # Until then, a request of the same client would end with that connection.
-    await until(
+    await eventually(
         lambda: not any(one.protocol == ROCKETMQ for one in nodes[1].broker.connections.all())
     )
 
@@ -281,7 +282,7 @@ async def test_a_burst_in_one_batch_is_shared_among_waiting_calls(nodes, raw, ha
     subscription = nodes[0].broker.registry.get(TOPIC).state.subscriptions["g"]
     calls = asyncio.gather(*(Raw(raw.channel).receive("t", wait_ms=20_000) for _ in range(4)))
     groups = [{"message_group": f"k{number}"} if has_groups else {} for number in range(40)]
-    await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+    await eventually(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
 
     await raw.send_all([raw.message("t", b"job", **group) for group in groups])
 

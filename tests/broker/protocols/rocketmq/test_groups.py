@@ -16,8 +16,9 @@ from magnetar.errors import ConsumerBusy, InvalidArgument
 from magnetar.topic import TopicName
 from tenants.group_policies import ORDER, START, Order, Start, order_of, start_of
 from tenants.policies import TopicPolicies
-from tests.broker.protocols.rocketmq.conftest import TOPIC, until
+from tests.broker.protocols.rocketmq.conftest import TOPIC
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, WAIT_S, Raw, Refused, bodies
+from tests.support.waiting import eventually
 
 
 @pytest.fixture(autouse=True)
@@ -31,9 +32,15 @@ def set_policy(nodes, sdk):
         await sdk.admin.policies.set({name: value}, namespace="public/default")
         async with asyncio.timeout(WAIT_S):
             for broker in (one.broker for one in nodes):
-                while getattr(await broker.resolver.resolve(TopicName.parse(TOPIC)), name) != value:
-                    await asyncio.sleep(0.005)
-        await until(lambda: getattr(loaded(nodes).policies, name) == value)
+
+                async def is_applied(broker=broker) -> bool:
+                    return (
+                        getattr(await broker.resolver.resolve(TopicName.parse(TOPIC)), name)
+                        == value
+                    )
+
+                await eventually(is_applied, timeout_s=WAIT_S)
+        await eventually(lambda: getattr(loaded(nodes).policies, name) == value)
 
     return set_policy
 
@@ -100,7 +107,7 @@ async def test_the_order_of_a_group_changes_while_it_consumes(
     await send_tagged(raw, "t", "a", "b", "c", "d", message_group="k")
     [first] = await raw.take("t")
     waiting = asyncio.create_task(at_owner.receive("t", count=1, wait_ms=20_000))
-    await until(lambda: loaded(nodes).pulls.calls)
+    await eventually(lambda: loaded(nodes).pulls.calls)
 
     await set_policy(ORDER, "g:none")
 
@@ -146,7 +153,7 @@ async def test_a_new_group_starts_at_its_position_and_skips_nothing_later(
     await sdk.admin.topics.create("p", partitions=2)
     await raw.send("p", b"old")
     time_ms = clock.wall_ms() + 1
-    await until(lambda: clock.wall_ms() > time_ms)
+    await eventually(lambda: clock.wall_ms() > time_ms)
     await raw.send("p", b"recent")
     time = datetime.fromtimestamp(time_ms / 1000, UTC).isoformat()
     await set_policy(START, f"timed:{time},late:latest")
@@ -224,7 +231,7 @@ async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
         asyncio.create_task(client.receive("p", tags=tags, wait_ms=20_000))
         for client, tags in clients.items()
     )
-    await until(lambda: waiting_calls() == 6)
+    await eventually(lambda: waiting_calls() == 6)
 
     await send_tagged(raw, "p", "n1")
 
@@ -365,9 +372,9 @@ async def test_a_short_poll_gets_a_message_that_a_long_poll_was_offered(
     monkeypatch.setattr(own_filter, "RETURN_DELAY_MS", HOUR_MS)
     await at_owner.receive("t", tags="n")
     waiting = asyncio.create_task(raw.receive("t", tags="o", wait_ms=20_000))
-    await until(lambda: loaded(nodes).pulls.calls)
+    await eventually(lambda: loaded(nodes).pulls.calls)
     await send_tagged(raw, "t", "n1")
-    await until(lambda: loaded(nodes).subscription_named("g").dispatcher.in_flight.messages)
+    await eventually(lambda: loaded(nodes).subscription_named("g").dispatcher.in_flight.messages)
 
     assert bodies(await at_owner.receive("t", tags="n", wait_ms=1_000)) == [b"n1"]
     await send_tagged(raw, "t", "o1")

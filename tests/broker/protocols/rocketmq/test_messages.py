@@ -11,8 +11,9 @@ from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import ms_of, time_of
 from broker.protocols.rocketmq.service import SERVICE, UNSUPPORTED
 from magnetar.errors import NotSupported, TopicNotFound
-from tests.broker.protocols.rocketmq.conftest import kill, limits, until
+from tests.broker.protocols.rocketmq.conftest import kill, limits
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, HOUR_MS, Refused, bodies, connected
+from tests.support.waiting import eventually
 
 
 def now_ms() -> int:
@@ -190,4 +191,4 @@ async def test_a_stopping_broker_ends_its_streams(made):
             await handler.close(60)
             with pytest.raises(EOFError):
                 await stream.read()
-        await until(lambda: not handler.counters.streams)
+        await eventually(lambda: not handler.counters.streams)

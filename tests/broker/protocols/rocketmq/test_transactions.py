@@ -16,6 +16,7 @@ from magnetar.topic import TopicName
 from metadata.cluster import read_cluster
 from tests.broker.protocols.rocketmq.conftest import TOPIC, kill
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies
+from tests.support.waiting import eventually
 
 
 async def succeeds(call) -> bool:
@@ -94,8 +95,7 @@ async def test_one_of_two_concurrent_decisions_wins(nodes, raw, at_owner, is_flu
     transactions = [await raw.send_half("t", b"%d" % number) for number in range(12)]
     if is_flushed:
         (schedule := nodes[0].broker.registry.get(TOPIC).schedule).reduce()
-        while not schedule.core.runs:
-            await asyncio.sleep(0.005)
+        await eventually(lambda: schedule.core.runs)
 
     for number, transaction in enumerate(transactions):
         order = random.sample([pb.COMMIT, pb.ROLLBACK], 2)

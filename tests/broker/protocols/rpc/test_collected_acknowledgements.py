@@ -11,7 +11,8 @@ from magnetar.receiving.consumer import TopicConsumer
 from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 MESSAGES = 12
 HOUR_MS = 3_600_000
@@ -39,7 +40,7 @@ async def test_they_go_together_and_at_once_when_one_is_awaited() -> None:
         subscription = topic.state.subscriptions["s"]
 
         one.acknowledge(await one.receive(5000))
-        await until(lambda: subscription.backlog_messages == MESSAGES - 1)
+        await eventually(lambda: subscription.backlog_messages == MESSAGES - 1)
         for _ in range(MESSAGES - 2):
             one.acknowledge(await one.receive(5000))
         last = one.acknowledge(await one.receive(5000))
@@ -107,7 +108,7 @@ async def test_consumers_at_the_bound_of_their_subscription_wait_for_none() -> N
         several = [await subscribe(client, consumer_type=ConsumerType.Shared) for _ in range(3)]
         tasks = [asyncio.create_task(work(one)) for one in several]
         await publish(client)
-        await until(lambda: len(seen) == MESSAGES)
+        await eventually(lambda: len(seen) == MESSAGES)
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -132,4 +133,4 @@ async def test_with_a_grouping_time_of_zero_none_is_held() -> None:
         one.acknowledge(await one.receive(5000))
 
         assert isinstance(one, TopicConsumer) and not one._grouper.holds
-        await until(lambda: topic.state.subscriptions["s"].backlog_messages == 0)
+        await eventually(lambda: topic.state.subscriptions["s"].backlog_messages == 0)

@@ -10,10 +10,10 @@ import pytest
 
 from magnetar import Client, Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.errors import ConsumerBusy, OperationTimeout
-from tests.broker.peers.sites import eventually
 from tests.broker.served import served
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
 from tests.client.waiting import drain_group, receive_until
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 KEYS = "abcdefgh"
@@ -62,7 +62,7 @@ async def test_failover_hands_over_when_the_active_one_closes() -> None:
         second = await subscribe(
             client, ConsumerType.Failover, consumer_name="2", on_active_changed=changed
         )
-        await until(lambda: ("1", True) in told)
+        await eventually(lambda: ("1", True) in told)
         for _ in range(5):
             await first.acknowledge(await first.receive(5000))
         assert (first.is_active, second.is_active) == (True, False)
@@ -262,7 +262,7 @@ async def test_handlers_go_on_after_a_restart_without_loss() -> None:
                     handled.append(name)
 
                 await client.start_listeners()
-                await until(lambda enough=enough: len(handled) >= enough)  # type: ignore[misc]
+                await eventually(lambda enough=enough: len(handled) >= enough)  # type: ignore[misc]
 
         assert sorted(handled) == sorted(names(KEYS, 30))
         for key in KEYS:

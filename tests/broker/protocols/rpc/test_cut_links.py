@@ -17,7 +17,8 @@ from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.redeliveries import next_owner, subscription_of
 from tests.broker.served import served
-from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 RETURN_MS = 250
 SHORT = TopicPolicies(consumer_return_ms=RETURN_MS)
@@ -109,9 +110,7 @@ async def test_a_second_loss_counts_what_was_begun_and_nothing_else() -> None:
 
         assert await consumer.receive(2) == [b"a", b"c"]
         assert {one.redelivery_count for one in consumer.deliveries} == {0}
-        async with asyncio.timeout(30):
-            while await dead_payloads(node) != [b"b"]:
-                await asyncio.sleep(0.01)
+        await eventually(lambda: dead_payloads(node), [b"b"])
 
 
 @pytest.mark.parametrize("positions_per_request", [10_000, 5])
@@ -134,7 +133,7 @@ async def test_a_consumer_that_leaves_in_order_gives_back_at_once(
             }
             first = await client.subscribe("orders", "s", **options)
             await first.acknowledge(await first.receive(5_000))
-            await until(lambda: first._queue.count == 19)  # type: ignore[attr-defined]
+            await eventually(lambda: first._queue.count == 19)  # type: ignore[attr-defined]
 
             await first.close()
 
@@ -266,7 +265,7 @@ async def test_the_sdk_goes_on_with_its_job_after_a_cut() -> None:
         for _ in range(4):
             before = worker._stream
             before.close()
-            await until(
+            await eventually(
                 lambda before=before: (  # type: ignore[misc]
                     worker._stream not in (None, before)
                 )

@@ -12,7 +12,8 @@ from magnetar import Client, ProducerAccessMode
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from tests.broker.served import RawStream, served
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
+from tests.support.waiting import eventually
 
 INTERVAL_MS = 50
 
@@ -104,11 +105,11 @@ async def test_a_program_that_blocks_its_loop_for_long_does_not_blame_the_broker
             producer: Any = await client.create_producer(TOPIC)
             stream = producer._stream
             call = stream._call.stream
-            await until(lambda: call.frames_read > 4)
+            await eventually(lambda: call.frames_read > 4)
 
             time.sleep(10 * seconds)
             heard = call.frames_read
-            await until(lambda: call.frames_read > heard + 2)
+            await eventually(lambda: call.frames_read > heard + 2)
 
             assert producer._stream is stream
             await asyncio.wait_for(producer.send(b"x"), 5)

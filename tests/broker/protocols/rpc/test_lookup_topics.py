@@ -15,7 +15,8 @@ from magnetar.links.connection import LOOKUP_TOPICS, Owner
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.lookup_topics import MAX_LOOKUPS
 from tests.broker.served import served
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
+from tests.support.waiting import eventually
 
 TOPICS = [f"{TOPIC}-{number}" for number in range(10)]
 
@@ -112,7 +113,7 @@ async def test_a_cancelled_lookup_leaves_the_call_to_the_others(server, calls):
     server.node.broker.permit = lambda *_: may_continue.wait()
     async with Client(server.url) as client:
         first, *others = start_lookups(client)
-        await until(lambda: bool(calls))
+        await eventually(lambda: bool(calls))
 
         first.cancel()
         may_continue.set()

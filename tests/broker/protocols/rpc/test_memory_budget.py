@@ -15,7 +15,8 @@ from magnetar import Client, ProducerAccessMode
 from magnetar.wire.multiplex import MIN_WINDOW_BYTES, WINDOW_BYTES, Substream
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
-from tests.broker.world import TOPIC, settle, until, world
+from tests.broker.world import TOPIC, settle, world
+from tests.support.waiting import eventually
 
 SMALL = BrokerLimits(memory_budget_bytes=4 * MIB)
 PAYLOADS = [bytes([number]) * 200_000 for number in range(10)]
@@ -79,7 +80,7 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
             bookie.held = True
 
         tickets = [producer.send(payload) for payload in PAYLOADS for producer in producers]
-        await until(lambda: len(dropping) >= 6)
+        await eventually(lambda: len(dropping) >= 6)
 
         assert used()["writes"] < 2 * MIB
         assert used()["grpc_batches"] < (2 if is_multiplexed else 5) * MIB
@@ -90,7 +91,9 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
             await producer.send(b"last")
             received = [(await consumer.receive(30_000)).data for _ in range(11)]
             assert received == [*PAYLOADS, b"last"]
-        await until(lambda: not used()["writes"] + used()["grpc_batches"] + used()["deliveries"])
+        await eventually(
+            lambda: not used()["writes"] + used()["grpc_batches"] + used()["deliveries"]
+        )
 
 
 async def test_a_full_budget_stops_neither_acknowledgements_nor_exclusive_access(
@@ -104,11 +107,11 @@ async def test_a_full_budget_stops_neither_acknowledgements_nor_exclusive_access
         )
         await producer.send(b"first")
         publishing = (await broker.node.topic()).publishing
-        await until(lambda: publishing.opening)
+        await eventually(lambda: publishing.opening)
 
         with broker.node.broker.memory.writes.holding("public", 4 * MIB):
             tickets = [producer.send(payload) for payload in PAYLOADS]
-            await until(lambda: dropping)
+            await eventually(lambda: dropping)
             await consumer.acknowledge(await consumer.receive(30_000))
             assert not any(ticket.done() for ticket in tickets)
 

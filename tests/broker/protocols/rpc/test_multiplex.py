@@ -21,7 +21,8 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import WINDOW_BYTES
 from tests.broker.served import RawStream, channel_to, served
-from tests.broker.world import TOPIC, until, world
+from tests.broker.world import TOPIC, world
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -59,7 +60,7 @@ async def test_all_streams_share_one_call_which_ends_with_the_last(calls):
         assert broker.service.streams == 40
 
         await asyncio.gather(*(one.close() for one in (*producers, *consumers)))
-        await until(lambda: not client._connections._multiplexed.tasks)
+        await eventually(lambda: not client._connections._multiplexed.tasks)
         assert broker.service.streams == 0
 
 
@@ -87,7 +88,7 @@ async def test_a_blocked_producer_holds_up_no_other_and_loses_nothing(monkeypatc
         with monkeypatch.context() as patch:
             patch.setattr(publishing, "holds", lambda _session: True)
             tickets = await blocked.send_many([bytes(1 << 20)] * (3 * WINDOW_BYTES >> 20))
-            await until(lambda: blocked._stream.substream._send_window <= 0)
+            await eventually(lambda: blocked._stream.substream._send_window <= 0)
 
             await other.send(b"passes")
 
@@ -99,7 +100,7 @@ async def test_a_blocked_producer_holds_up_no_other_and_loses_nothing(monkeypatc
 async def test_a_message_of_a_blocked_producer_times_out_after_an_idle_time(monkeypatch):
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer(TOPIC, send_timeout_millis=50)
-        await until(lambda: len(producer._writer_woken) == 1)
+        await eventually(lambda: len(producer._writer_woken) == 1)
         monkeypatch.setattr((await broker.node.topic()).publishing, "holds", lambda _session: True)
 
         with pytest.raises(OperationTimeout, match="not acknowledged"):
@@ -110,7 +111,7 @@ async def test_a_message_times_out_while_its_call_cannot_write(monkeypatch):
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         other = await client.create_producer(TOPIC, send_timeout_millis=50)
         producer = await client.create_producer(TOPIC, send_timeout_millis=50)
-        await until(lambda: len(producer._writer_woken) == 1)
+        await eventually(lambda: len(producer._writer_woken) == 1)
         blocked = []
 
         async def block(frame):
@@ -119,7 +120,7 @@ async def test_a_message_times_out_while_its_call_cannot_write(monkeypatch):
 
         monkeypatch.setattr(producer._stream._call.stream, "write", block)
         first = other.send(b"blocks the call")
-        await until(lambda: blocked)
+        await eventually(lambda: blocked)
 
         for ticket in (producer.send(b"x"), first):
             with pytest.raises(OperationTimeout, match="not acknowledged"):
@@ -240,7 +241,7 @@ async def test_a_malformed_frame_ends_the_call_with_an_error(frame, problem):
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         call = RawStream(channel, "Multiplex")
         await call.write(opening(1, OPEN_PRODUCER))
-        await until(lambda: broker.service.streams == 1)
+        await eventually(lambda: broker.service.streams == 1)
 
         await call.write(frame)
 
@@ -248,7 +249,7 @@ async def test_a_malformed_frame_ends_the_call_with_an_error(frame, problem):
             while not (reply := decode_multiplex(await call.read())[0]).HasField("error"):
                 pass
         assert problem in reply.error.message
-        await until(lambda: broker.service.streams == 0)
+        await eventually(lambda: broker.service.streams == 0)
 
 
 async def test_the_call_ends_normally_when_the_client_stops_sending():
@@ -258,7 +259,7 @@ async def test_the_call_ends_normally_when_the_client_stops_sending():
         assert [frame async for frame in call]
 
         assert await call.code() is grpc.StatusCode.OK
-        await until(lambda: broker.service.streams == 0)
+        await eventually(lambda: broker.service.streams == 0)
 
 
 @pytest.mark.parametrize("within_limit", [True, False])
@@ -282,14 +283,14 @@ async def test_a_full_queue_of_replies_does_not_stop_the_reading_of_requests(
     call = MultiplexCall({"Produce": handler}, context, SystemClock(), Random(1))
     running = asyncio.create_task(call.run(frames()))
     requests.put_nowait(opening(1, b"first"))
-    await until(lambda: call._multiplexer._waiting)
+    await eventually(lambda: call._multiplexer._waiting)
 
     requests.put_nowait(opening(2, b"second"))
 
     if within_limit:
-        await until(lambda: received == [b"first", b"second"])
+        await eventually(lambda: received == [b"first", b"second"])
     else:
-        await until(lambda: not call._multiplexer.streams)
+        await eventually(lambda: not call._multiplexer.streams)
         assert "replies unread" in call._multiplexer.next_frame().error.message
     running.cancel()
     await asyncio.wait([running])
@@ -327,5 +328,5 @@ async def test_a_producer_that_is_closed_just_as_it_reconnects_leaves_no_stream(
         producer._connect = connect_and_stop
         producer._stream.close()
 
-        await until(lambda: stopping and stopping[0].done())
-        await until(lambda: broker.service.streams == 0)
+        await eventually(lambda: stopping and stopping[0].done())
+        await eventually(lambda: broker.service.streams == 0)

@@ -15,7 +15,8 @@ from broker.protocols.rpc.probe import GrpcProbe
 from broker.protocols.rpc.service import BrokerService
 from magnetar.runtime.network import Address
 from tests.broker.served import served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 TIMEOUT_S = 0.03
 
@@ -61,7 +62,7 @@ async def test_a_broker_that_never_replies_is_silent_until_it_does(busy, probe, 
     assert await probe.probe(busy.address, TIMEOUT_S) is ProbeResult.SILENT
 
     busy.responds.set()
-    await until(lambda: not probe._unanswered)
+    await eventually(lambda: not probe._unanswered)
     busy.responds.clear()
 
     assert await probe.probe(busy.address, TIMEOUT_S) is ProbeResult.ALIVE

@@ -32,6 +32,7 @@ from tests.broker.access import guarded
 from tests.broker.machine import machine
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
+from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
 UNAVAILABLE = (ConnectionFailed, OperationTimeout)
@@ -41,18 +42,12 @@ def free_address():
     return Address(LOOPBACK, free_port())
 
 
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def until_known(client, address):
-    await until(lambda: client._connections.brokers.expected_cluster(str(address)))
+    await eventually(lambda: client._connections.brokers.expected_cluster(str(address)))
 
 
 async def until_disconnected(client, address):
-    await until(lambda: not client._connections._channels.is_connected(str(address)))
+    await eventually(lambda: not client._connections._channels.is_connected(str(address)))
 
 
 class Cluster:
@@ -65,7 +60,7 @@ class Cluster:
         own = await self._stack.enter_async_context(AsyncExitStack())
         node = await own.enter_async_context(self._made.broker(name, **settings))
         self._running[node] = own
-        await until(lambda: all(one.broker.directory.get(name) for one in self._running))
+        await eventually(lambda: all(one.broker.directory.get(name) for one in self._running))
         return node
 
     async def stop(self, node):
@@ -393,5 +388,8 @@ async def test_only_valid_credentials_get_the_bounded_list_of_brokers(cluster, m
         assert not await listed("Bearer wrong")
         async with guarded.client(node, "root") as root, asyncio.timeout(30):
             await root.admin.access.revoke_token(token_id(token))
-            while await listed(f"Bearer {token}"):
-                await asyncio.sleep(0.01)
+
+            async def is_unlisted() -> bool:
+                return not await listed(f"Bearer {token}")
+
+            await eventually(is_unlisted)

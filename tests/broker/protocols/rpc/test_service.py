@@ -14,7 +14,8 @@ from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from tenants.administration import TenantAdministration
 from tests.broker.served import RawStream, channel_to, served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 
 async def test_what_is_published_is_consumed_and_acknowledged() -> None:
@@ -110,7 +111,7 @@ async def test_a_relay_serves_clients_that_cannot_reach_the_owner() -> None:
             await stream.write(pb.ProduceRequest(close=True).SerializeToString())
             assert pb.ProduceReply.FromString(await stream.read()).closed
             assert await stream.ended()
-        await until(lambda: two.service.relay.streams == 0)
+        await eventually(lambda: two.service.relay.streams == 0)
 
 
 async def test_one_tenant_cannot_use_all_relays() -> None:
@@ -174,7 +175,7 @@ async def test_a_client_that_vanishes_gives_its_messages_back() -> None:
         assert len(subscription.consumers) == 1
 
         await gone.close()
-        await until(lambda: not subscription.consumers)
+        await eventually(lambda: not subscription.consumers)
 
         again = await client.subscribe("orders", "s")
         message = await again.receive(5_000)

@@ -16,9 +16,9 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import (
 
 from broker.protocols.rpc.standard_services import add_standard_services
 from magnetar.wire.options import CLIENT_OPTIONS
-from tests.broker.peers.sites import eventually
 from tests.broker.world import world
 from tests.server.observed import standalone
+from tests.support.waiting import eventually
 
 
 async def test_health_follows_the_broker() -> None:

@@ -26,7 +26,8 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from tests.broker.administered import DirectPeers
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -202,7 +203,7 @@ async def test_a_seek_moves_connected_consumers() -> None:
             TOPIC, "s", MessageId(-1, receipts[1].ledger_id, receipts[1].entry_id, 0)
         )
 
-        await until(lambda: len(subscriber.payloads) == 5)
+        await eventually(lambda: len(subscriber.payloads) == 5)
         assert subscriber.payloads[3:] == [b"1", b"2"]
 
 
@@ -231,7 +232,7 @@ async def test_peeking_shows_what_the_filter_wants() -> None:
         publisher = await Publisher.open(node, "p")
         await Subscriber.open(node, "s", permits=0, filter=parse_filter("red", ""))
         publisher.session.publish(publisher.batch(b"0", b"1", tags=["red", "blue"]))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
 
         found = await admin.subscriptions.peek(TOPIC, "s", 10)
 
@@ -328,7 +329,7 @@ async def test_a_topic_that_nobody_serves_is_taken() -> None:
     async with world() as made, owner_and_other(made) as (owner, other, admin, _):
         await (await Publisher.open(owner, "q")).publish(b"x")
         await made.kill(owner)
-        await until(lambda: len(other.broker.directory.all()) == 1)
+        await eventually(lambda: len(other.broker.directory.all()) == 1)
 
         stats = await admin.topics.stats(TOPIC)
 

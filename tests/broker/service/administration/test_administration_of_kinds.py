@@ -25,7 +25,8 @@ from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from tenants.policy_view import PolicyView
 from tests.broker.administered import DirectPeers, admin_served
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 IN_MEMORY = "non-persistent://public/default/ticks"
 
@@ -223,7 +224,7 @@ async def test_a_groups_deletion_that_nobody_waits_for_any_more_ends_every_membe
         for bookie in made.ground.bookies.bookies.values():
             bookie.release()
 
-        await until(lambda: not topic.state.subscriptions)
+        await eventually(lambda: not topic.state.subscriptions)
 
 
 async def test_a_group_of_which_a_part_was_skipped_is_not_reported_as_untouched() -> None:

@@ -12,7 +12,8 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.administered import DirectPeers
 from tests.broker.topic.schedule.scheduled import HOUR_MS, schedule
-from tests.broker.world import TOPIC, Node, Publisher, until, world
+from tests.broker.world import TOPIC, Node, Publisher, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 PARTITIONED = "persistent://public/default/parts"
@@ -150,7 +151,7 @@ async def test_a_peeked_message_says_that_it_was_scheduled() -> None:
         node.clock.wall_offset_ms += 2 * HOUR_MS
         topic = await node.topic()
         topic.schedule.fire()
-        await until(lambda: topic.log.end_ordinal == 1)
+        await eventually(lambda: topic.log.end_ordinal == 1)
 
         (message,) = await admin.subscriptions.peek(TOPIC, "s")
 

@@ -21,8 +21,8 @@ from magnetar.wire import admin_pb2 as pb
 from tests.broker.access.guarded import SECRET, access, client
 from tests.broker.backing_up import BACKUP_LIMITS, ended
 from tests.broker.machine import machine
-from tests.broker.world import until
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -79,7 +79,7 @@ async def test_a_backup_is_started_at_one_broker_and_shown_and_cancelled_at_anot
 
         store.on_put = lambda key, data: store.responding.clear() or data
         await here.admin.backups.start(full=True)
-        await until(lambda: not store.responding.is_set())
+        await eventually(lambda: not store.responding.is_set())
         await here.admin.backups.cancel()
         assert (await ended(first)).state == "cancelled"
 
@@ -102,7 +102,7 @@ async def test_only_brokers_send_steps_and_large_responses_fit_or_are_refused(no
 
     monkeypatch.setattr(second.broker.parts.cut_participant, "handle", respond)
     parts = first.broker.parts
-    await until(lambda: len(parts.directory.all()) == 2)
+    await eventually(lambda: len(parts.directory.all()) == 2)
     (other,) = (one for one in parts.directory.all() if one.broker_id == "b2")
     assert await parts._send_cut(other, CutRequest("c", CutStep.PAUSE)) == large
 

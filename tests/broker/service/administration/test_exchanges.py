@@ -10,8 +10,8 @@ from magnetar import ConsumerType, errors
 from magnetar.admin.exchange_values import BindingInfo
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, bearer, client, get, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.test_access import as_role
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 IN = {"namespace": "shop/sales"}

@@ -13,11 +13,11 @@ from broker.service.administration.transactions import local
 from broker.topic.topic import Topic
 from magnetar import Client
 from magnetar.errors import InvalidArgument
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 OWNER, OTHER = BROKERS

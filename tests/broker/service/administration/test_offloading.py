@@ -14,9 +14,9 @@ from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, NotSupported
 from tests.broker.machine import machine
 from tests.broker.offloading import OFFLOAD_LIMITS
-from tests.broker.peers.sites import eventually
 from tests.broker.tiers import ORDERS, Tiers, tiers
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 
 async def reasons(world: Tiers) -> list[str | None]:

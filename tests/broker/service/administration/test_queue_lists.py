@@ -18,8 +18,8 @@ from magnetar.admin.pages import PageInfo, PageRequest
 from metadata.topics import TopicRepository
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.threaded import pika_channel
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 extended = pytest.mark.extended

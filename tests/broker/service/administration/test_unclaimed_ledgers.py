@@ -14,6 +14,7 @@ from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
 from tests.chaos.traffic import read_log
 from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster
 from tests.metadata.backups import copy_of, restored
+from tests.support.waiting import eventually
 
 LIMIT_S = 60.0
 
@@ -90,9 +91,11 @@ async def test_compacted_messages_are_adopted(tmp_path: Path, with_log: bool) ->
             for key, value in ("a1", "b1", "a2"):
                 await producer.send(value.encode(), partition_key=key)
             await client.admin.topics.compact("t")
-            async with asyncio.timeout(LIMIT_S):
-                while (await client.admin.topics.stats("t")).compaction.status != "SUCCESS":
-                    await asyncio.sleep(0.01)
+
+            async def is_compacted() -> bool:
+                return (await client.admin.topics.stats("t")).compaction.status == "SUCCESS"
+
+            await eventually(is_compacted, timeout_s=LIMIT_S)
             await producer.send(b"2", partition_key="b")
 
         await restore(cluster, backup)

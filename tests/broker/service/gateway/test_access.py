@@ -12,7 +12,8 @@ from magnetar import AuthenticationToken
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import TopicNotFound
 from tests.broker.access.guarded import KEY, SECRET, access, bearer, until_allowed
-from tests.broker.service.gateway.world import TOPIC, pair, refused, until, waiting_pulls
+from tests.broker.service.gateway.world import TOPIC, pair, refused, waiting_pulls
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -70,7 +71,7 @@ async def test_the_owner_sees_the_role_of_each_request(two, monkeypatch):
 
 async def test_a_long_poll_ends_with_its_grant(two):
     poll = asyncio.create_task(two.far.acting_as(bearer("reader"), TOPIC).receive(wait_ms=60_000))
-    await until(lambda: waiting_pulls(two.near))
+    await eventually(lambda: waiting_pulls(two.near))
 
     await two.admin.permissions.revoke("reader", topic=TOPIC)
 

@@ -14,7 +14,8 @@ from magnetar.errors import InvalidArgument, SubscriptionNotFound, TopicNotFound
 from magnetar.receiving.pull import PullConsumer
 from magnetar.wire import messaging_pb2 as pb
 from magnetar.wire.multiplex import MULTIPLEX_FEATURE
-from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, until, waiting_pulls
+from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, waiting_pulls
+from tests.support.waiting import eventually
 
 PARTITIONS = pytest.mark.parametrize("partitions", [0, 3])
 
@@ -78,7 +79,7 @@ async def test_concurrent_long_polls_each_get_a_message(partitions):
         await two.create(partitions)
         await two.far.receive(wait_ms=0)
         polls = [asyncio.create_task(two.far.receive(max_messages=1)) for _ in range(5)]
-        await until(lambda: waiting_pulls(two.near, two.far) >= 5)
+        await eventually(lambda: waiting_pulls(two.near, two.far) >= 5)
 
         await two.near.publish(*(b"%d" % number for number in range(5)))
 
@@ -104,9 +105,9 @@ async def test_a_cancelled_long_poll_takes_no_message():
     async with pair() as two:
         await two.create()
         poll = asyncio.create_task(two.far.receive(lease_ms=3_600_000, max_messages=1))
-        await until(lambda: waiting_pulls(two.near))
+        await eventually(lambda: waiting_pulls(two.near))
         poll.cancel()
-        await until(lambda: not waiting_pulls(two.near))
+        await eventually(lambda: not waiting_pulls(two.near))
 
         await two.far.publish(b"job")
 
@@ -152,7 +153,7 @@ async def test_a_long_poll_does_not_undo_a_deletion(partitions, what):
         await two.create(partitions)
         await two.far.receive(wait_ms=0)
         poll = asyncio.create_task(two.far.receive())
-        await until(lambda: waiting_pulls(two.near, two.far) == (partitions or 1))
+        await eventually(lambda: waiting_pulls(two.near, two.far) == (partitions or 1))
         await asyncio.sleep(0.05)
 
         if what == "topic":
@@ -313,7 +314,7 @@ async def test_requests_are_bounded_and_a_stop_ends_long_polls():
     async with pair(gateway=GatewayLimits(max_requests=1, stop_timeout_s=60)) as two:
         await two.create()
         poll = asyncio.create_task(two.far.receive(wait_ms=60_000))
-        await until(lambda: waiting_pulls(two.near))
+        await eventually(lambda: waiting_pulls(two.near))
         await refused(two.far.publish(b""), "RESOURCE_EXHAUSTED", "gateway.max_requests")
 
         await two.far.node.gateway.close(gracefully=True)
@@ -327,9 +328,9 @@ async def test_a_burst_in_one_batch_is_shared_among_waiting_requests():
     async with pair() as two:
         await two.create()
         calls = asyncio.gather(*(two.far.receive() for _ in range(4)))
-        await until(lambda: waiting_pulls(two.near) == 4)
+        await eventually(lambda: waiting_pulls(two.near) == 4)
         [subscription] = two.near.node.broker.registry.all()[0].subscriptions()
-        await until(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
+        await eventually(lambda: sum(one.permits > 0 for one in subscription.consumers) == 4)
 
         await two.near.publish(*[b"job"] * 40)
 

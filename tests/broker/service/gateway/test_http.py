@@ -11,7 +11,8 @@ import pytest
 
 from broker.settings import GatewayLimits
 from tests.broker.protocols.http.rest.world import Rest
-from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, until, waiting_pulls
+from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, waiting_pulls
+from tests.support.waiting import eventually
 
 ORDERS = "/messaging/v1/persistent/public/default/orders"
 S = f"{ORDERS}/subscription/s"
@@ -88,11 +89,11 @@ async def test_a_client_that_has_left_takes_no_message(two, rest, at_once, monke
         "broker.service.gateway.gateway.DISCONNECT_CHECK_S", 600 if at_once else 0.01
     )
     poll = asyncio.create_task(receive(rest, waitMs=60_000, leaseMs=3_600_000))
-    await until(lambda: waiting_pulls(two.near))
+    await eventually(lambda: waiting_pulls(two.near))
     poll.cancel()
     await asyncio.gather(poll, return_exceptions=True)
     await rest("GET", "/healthz")
-    await until(lambda: at_once or not waiting_pulls(two.near))
+    await eventually(lambda: at_once or not waiting_pulls(two.near))
 
     await two.far.publish(b"job")
 
@@ -135,11 +136,11 @@ async def test_an_incomplete_body_stores_nothing(two, rest):
     _, writer = await asyncio.open_connection(address.host, address.port)
     writer.write(f"POST {ORDERS}/publishRaw HTTP/1.1\r\nHost: localhost\r\n".encode())
     writer.write(b"Content-Length: 2000000\r\n\r\npart")
-    await until(lambda: gateway._reading.taken_bytes)
+    await eventually(lambda: gateway._reading.taken_bytes)
     assert (await rest("POST", f"{ORDERS}/publishRaw", data=bytes(2_000_000)))[0] == 429
     writer.close()
     await writer.wait_closed()
-    await until(lambda: not gateway._reading.taken_bytes)
+    await eventually(lambda: not gateway._reading.taken_bytes)
 
     assert await two.stored() == []
 

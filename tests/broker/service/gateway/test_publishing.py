@@ -11,7 +11,8 @@ from broker.topic.publishing.publishing import CLOSED_NAME_MS
 from magnetar import InitialPosition, ProducerAccessMode
 from magnetar.errors import TopicNotFound
 from magnetar.runtime.clock import SystemClock
-from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, until
+from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused
+from tests.support.waiting import eventually
 
 PARTITIONS = pytest.mark.parametrize("partitions", [0, 3])
 
@@ -177,7 +178,7 @@ async def test_a_raised_size_limit_applies_to_an_open_producer():
         await two.far.publish(b"")
         await two.admin.policies.set({"max_message_size_bytes": 50_000}, topic=TOPIC)
         owned = two.near.node.broker.registry.get(TOPIC)
-        await until(lambda: owned.policies.max_message_size_bytes == 50_000)
+        await eventually(lambda: owned.policies.max_message_size_bytes == 50_000)
 
         await two.far.publish(bytes(20_000))
 
@@ -210,7 +211,7 @@ async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
         await two.far.publish(bytes(5_000), topic="other")
 
         await two.admin.policies.set({"publish_rate_messages": None}, topic=TOPIC)
-        await until(lambda: not two.far.node.gateway.producers.pending.taken_bytes)
+        await eventually(lambda: not two.far.node.gateway.producers.pending.taken_bytes)
 
 
 @pytest.mark.extended
@@ -240,7 +241,7 @@ async def test_producers_are_bounded_and_an_idle_one_leaves_its_topic():
             assert len(two.far.node.gateway.producers._slots) <= 2
 
         owned = two.near.node.broker.registry.get(TOPIC)
-        await until(lambda: not owned.publishing.producers)
+        await eventually(lambda: not owned.publishing.producers)
         owned.state.forget_sources(SystemClock().wall_ms() + 2 * CLOSED_NAME_MS)
         assert owned.state.sources.names == []
         await two.admin.topics.delete(TOPIC)

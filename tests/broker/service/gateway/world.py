@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 
@@ -106,12 +105,6 @@ async def refused(call, code: str, text: str = "") -> None:
     with pytest.raises(grpc.aio.AioRpcError) as raised:
         await call
     assert (raised.value.code().name, text in raised.value.details()) == (code, True), raised.value
-
-
-async def until(condition) -> None:
-    async with asyncio.timeout(WAIT_MS / 1000):
-        while not condition():
-            await asyncio.sleep(0.01)
 
 
 def waiting_pulls(*callers: Caller) -> int:

@@ -14,8 +14,8 @@ from metadata.store import MetadataStore
 from tests.broker.backing_up import BACKUP_LIMITS
 from tests.broker.machine import Machine, machine
 from tests.broker.offloading import OFFLOAD_LIMITS
-from tests.broker.peers.sites import eventually
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.waiting import eventually
 
 WAIT_MS = 20_000
 END = b"end"

@@ -9,10 +9,10 @@ from broker.service.restoring.expiry import expiring_queues
 from ledger.backup.repository import BackupRepository
 from ledger.backup.restore_reader import BackupReader, Retries
 from magnetar.runtime.clock import SystemClock
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.restoring.support import back_up, backlog, send
+from tests.support.waiting import eventually
 
 SUSPEND = {"expiry_suspended": True}
 RESUME = {"expiry_suspended": None}

@@ -27,7 +27,6 @@ from metadata.schemas import SchemaRepository
 from metadata.tenants import PolicyRepository
 from metadata.topic_restores import TopicRestoreRepository
 from metadata.topics import TopicRepository
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.test_share_groups import take
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -43,6 +42,7 @@ from tests.broker.service.restoring.support import (
 )
 from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 NUMBERS = [b"%d" % number for number in range(6)]
 TEXT = SchemaInfo("STRING")

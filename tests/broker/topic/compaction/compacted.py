@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from magnetar import TOMBSTONE
-from tests.broker.peers.sites import eventually
 from tests.client.resizing.keyed import TOPIC, WAIT_MS
+from tests.support.waiting import eventually
 
 
 async def publish(cluster, *batches: str, **options):

@@ -24,7 +24,6 @@ from metadata.compaction import NOT_COMPACTED
 from metadata.ledgers import LedgerRepository
 from metadata.levels import LEVEL
 from metadata.topics import TopicRepository
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.compaction.compacted import (
     compact,
     compacted,
@@ -36,6 +35,7 @@ from tests.broker.topic.compaction.compacted import (
     shown,
 )
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, partition, read
+from tests.support.waiting import eventually
 
 COMPACTED = {"read_compacted": True, "initial_position": InitialPosition.Earliest}
 

@@ -10,7 +10,6 @@ import pytest
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import InvalidArgument, MessageNotFound
 from metadata.compaction import NOT_COMPACTED
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.compaction.compacted import (
     compact,
     owned,
@@ -21,6 +20,7 @@ from tests.broker.topic.compaction.compacted import (
 )
 from tests.broker.topic.compaction.test_lags import backlog, settle
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, read
+from tests.support.waiting import eventually
 
 KINDS = pytest.mark.parametrize(
     "kind", [ConsumerType.Exclusive, ConsumerType.Shared, ConsumerType.KeyShared]

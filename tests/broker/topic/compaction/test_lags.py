@@ -11,7 +11,6 @@ from magnetar.errors import MessageNotFound
 from metadata.compaction import NOT_COMPACTED
 from metadata.levels import LEVEL
 from metadata.topics import TopicRepository
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.compaction.compacted import (
     compact,
     owned,
@@ -21,6 +20,7 @@ from tests.broker.topic.compaction.compacted import (
     shown,
 )
 from tests.client.resizing.keyed import TOPIC, consumed
+from tests.support.waiting import eventually
 
 MINUTE_MS = 60_000
 EXPIRING = {"retention_deletes_compacted": True, "compaction_threshold_bytes": 1 << 40}

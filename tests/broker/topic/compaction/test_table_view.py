@@ -8,10 +8,10 @@ import magnetar.sync
 from magnetar import TOMBSTONE
 from magnetar.errors import InvalidPayload, TopicNotFound
 from magnetar.schema import JsonSchema
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.compaction.compacted import compact, publish
 from tests.client.conftest import url  # noqa: F401
 from tests.client.resizing.keyed import TOPIC
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("partitions", [0, 2])

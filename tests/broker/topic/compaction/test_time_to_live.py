@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from broker.api.requests import InitialPosition
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.compaction.compacted import compact, owned, publish, set_policies
 from tests.broker.world import Subscriber
 from tests.client.resizing.keyed import TOPIC
+from tests.support.waiting import eventually
 
 
 async def test_a_consumer_gets_all_values_although_their_time_has_passed(cluster):

@@ -12,7 +12,8 @@ from broker.settings import BrokerLimits
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, Subscriber, World, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, World, settle, world
+from tests.support.waiting import eventually
 
 KINDS = [
     SubscriptionKind.EXCLUSIVE,
@@ -137,7 +138,7 @@ class Scene:
         self.model.keys.update(zip(payloads, keys, strict=True))
         stored = len(self.publisher.receipts)
         self.publisher.session.publish(self.publisher.batch(*payloads, partition_keys=keys))
-        await until(lambda: len(self.publisher.receipts) > stored)
+        await eventually(lambda: len(self.publisher.receipts) > stored)
 
     async def settle_some(self) -> None:
         for payload, (consumer, position) in list(self.model.out.items()):

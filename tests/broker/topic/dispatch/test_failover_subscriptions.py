@@ -11,16 +11,8 @@ from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.subscriptions.subscription_report import snapshot_of
 from magnetar.errors import ConsumerBusy
 from magnetar.topic import TopicName
-from tests.broker.world import (
-    TOPIC,
-    Node,
-    Publisher,
-    Subscriber,
-    positions_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 PARTITION = f"{TOPIC}-partition-0"
 ACTIVE, STANDBY = ConsumerEvent.BECAME_ACTIVE, ConsumerEvent.STANDS_BY
@@ -71,7 +63,7 @@ async def test_cumulative_acknowledgements_are_allowed_and_count_exactly() -> No
             await publisher.publish(b"%da" % number, b"%db" % number)
         await one.receive(8)
         one.session.redeliver(positions_of(one.deliveries, b"0b", b"2a"))
-        await until(lambda: len(one.payloads) == 10)
+        await eventually(lambda: len(one.payloads) == 10)
         assert one.session.unacknowledged == 8
 
         last = positions_of(one.deliveries[2:3], b"2a")[0]
@@ -224,7 +216,7 @@ async def test_who_comes_next_gets_the_messages_of_a_batch_in_their_order() -> N
         await publisher.publish(b"0", b"1", b"2", b"3", b"4")
         await one.receive(5)
         one.session.redeliver(positions_of(one.deliveries, b"1", b"3"))
-        await until(lambda: len(one.payloads) == 7)
+        await eventually(lambda: len(one.payloads) == 7)
 
         one.session.close()
 
@@ -239,7 +231,7 @@ async def test_the_next_owner_delivers_the_messages_of_a_batch_in_their_order() 
         await publisher.publish(b"0", b"1", b"2", b"3", b"4")
         await one.receive(5)
         one.session.redeliver(positions_of(one.deliveries, b"1", b"3"))
-        await until(lambda: len(one.payloads) == 7)
+        await eventually(lambda: len(one.payloads) == 7)
         await settle()
         await made.kill(first)
 

@@ -13,7 +13,8 @@ from magnetar.dead_letter import DeadLetter
 from magnetar.errors import MagnetarError
 from tests.broker.dead_lettering import DEAD, dead_letters
 from tests.broker.redeliveries import HOUR_MS, KINDS, later, next_owner, publish, subscription_of
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 HOLD = HoldFailedKeys.HOLD
 
@@ -161,7 +162,7 @@ async def test_a_dead_letter_has_the_reason_that_an_earlier_owner_received(
         if not given_up:
             await again.receive(1)
             again.session.negative(positions_of(again.deliveries))
-        await until(lambda: bool(made.forwarder.batches))
+        await eventually(lambda: bool(made.forwarder.batches))
 
         [(view, index)] = await dead_letters(second, DEAD)
         letter = DeadLetter.of(view.properties(index))
@@ -223,7 +224,7 @@ async def test_what_fails_while_something_is_written_is_written_next(
 
         monkeypatch.setattr(subscription, "write_state", write_state)
         one.session.acknowledge(positions_of(one.deliveries, b"2"), None, lambda _error: None)
-        await until(lambda: bool(written))
+        await eventually(lambda: bool(written))
 
         one.session.negative(positions_of(one.deliveries, b"1"), reason="no")
         await settle()

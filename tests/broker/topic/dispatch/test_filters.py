@@ -26,7 +26,8 @@ from magnetar.entry import (
 )
 from magnetar.errors import ConsumerBusy
 from magnetar.receiving.picked_view import PickedView
-from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -74,7 +75,7 @@ async def publish(
             columns=Columns(tags=tags, **columns),  # type: ignore[arg-type]
         )
     )
-    await until(lambda: len(publisher.receipts) >= expected)
+    await eventually(lambda: len(publisher.receipts) >= expected)
     assert publisher.receipts[-1].error is None
 
 
@@ -106,7 +107,7 @@ async def test_only_matching_messages_cross_over_with_their_ids(codec: Codec) ->
         await publish(publisher, [secret[2]], ["B"], codec)
         await publish(publisher, [b"last"], ["C"], codec)
 
-        await until(lambda: len(subscriber.deliveries) == 2)
+        await eventually(lambda: len(subscriber.deliveries) == 2)
         first, last = subscriber.deliveries
         assert picked(first) == {1: b"one" * 50, 3: b"three" * 50}
         assert picked(last) == {0: b"last"} and last.picked == b""
@@ -129,7 +130,7 @@ async def test_what_does_not_match_is_acknowledged_for_good() -> None:
         publisher = await Publisher.open(node)
         await publish(publisher, [b"0", b"1", b"2"], ["B", "A", "B"])
         await publish(publisher, [b"3", b"4"], ["B", "B"])
-        await until(lambda: len(subscriber.deliveries) == 1)
+        await eventually(lambda: len(subscriber.deliveries) == 1)
         await settle()
         assert await backlog(node) == 1
 
@@ -137,14 +138,14 @@ async def test_what_does_not_match_is_acknowledged_for_good() -> None:
         assert await subscriber.acknowledge(position_of(one, 1)) is None
         assert await backlog(node) == 0
         topic = await node.topic()
-        await until(lambda: topic.state.subscriptions["s"].durable_floor == 5)
+        await eventually(lambda: topic.state.subscriptions["s"].durable_floor == 5)
         await made.kill(node)
         successor = await made.broker("b2")
         await successor.stop_expecting_consumers()
         again = await Subscriber.open(successor)  # without a filter now
 
         await publish(await Publisher.open(successor), [b"5"], ["B"])
-        await until(lambda: len(again.deliveries) == 1)
+        await eventually(lambda: len(again.deliveries) == 1)
         assert received(again) == [b"5"]
 
 
@@ -154,7 +155,7 @@ async def test_unmatched_messages_survive_the_owner_as_acknowledged_without_any_
         await Subscriber.open(node, filter=wanted("A"))
         await publish(await Publisher.open(node), [b"0", b"1", b"2"], ["B", "A", "B"])
         subscription = (await node.topic()).state.subscriptions["s"]
-        await until(lambda: subscription.backlog_messages == 1)
+        await eventually(lambda: subscription.backlog_messages == 1)
         await subscription.flushed()
         await made.kill(node)
 
@@ -162,7 +163,7 @@ async def test_unmatched_messages_survive_the_owner_as_acknowledged_without_any_
         await successor.stop_expecting_consumers()
         again = await Subscriber.open(successor)
 
-        await until(lambda: len(again.deliveries) == 1)
+        await eventually(lambda: len(again.deliveries) == 1)
         assert again.payloads == [b"1"] and again.deliveries[0].skip == b"\x05"
 
 
@@ -176,17 +177,17 @@ async def test_redelivery_and_sharing_keep_to_the_parts() -> None:
             [b"%d" % n for n in range(5)],
             properties=[{"n": str(n)} for n in range(5)],
         )
-        await until(lambda: len(one.deliveries) == 1)
+        await eventually(lambda: len(one.deliveries) == 1)
         assert picked(one.deliveries[0]) == {2: b"2", 3: b"3", 4: b"4"}
         assert await one.acknowledge(position_of(one.deliveries[0], mask=0b01000)) is None
 
         other = await Subscriber.open(node, shared=True, filter=wanted("", " n>=2 "))
         one.session.redeliver([position_of(one.deliveries[0], mask=0b00100)])
-        await until(lambda: len(one.deliveries) + len(other.deliveries) == 2)
+        await eventually(lambda: len(one.deliveries) + len(other.deliveries) == 2)
         again = [*one.deliveries[1:], *other.deliveries][0]
         assert picked(again) == {2: b"2"} and again.redelivery_count == 1
         one.session.close()
-        await until(lambda: {4: b"4"} in [picked(two) for two in other.deliveries])
+        await eventually(lambda: {4: b"4"} in [picked(two) for two in other.deliveries])
         assert await other.acknowledge(position_of(again, 2), position_of(again, 4)) is None
         assert await backlog(node) == 0
 
@@ -223,7 +224,7 @@ async def test_the_filter_is_remembered_and_replaced_when_nobody_is_there() -> N
 
         await successor.stop_expecting_consumers()
         replaced = await Subscriber.open(successor, filter=wanted("B"))
-        await until(lambda: received(replaced) == [b"1"])
+        await eventually(lambda: received(replaced) == [b"1"])
         assert (remembered.tags, remembered.expression) == ("B", "")
         replaced.session.close()
         await made.kill(successor)
@@ -236,11 +237,11 @@ async def test_a_new_filter_holds_for_what_waits_to_be_delivered_again() -> None
         node = await made.broker()
         subscriber = await Subscriber.open(node, filter=wanted("A || B"))
         await publish(await Publisher.open(node), [b"a", b"b"], ["A", "B"])
-        await until(lambda: len(subscriber.deliveries) == 1)
+        await eventually(lambda: len(subscriber.deliveries) == 1)
         subscriber.session.close()
 
         again = await Subscriber.open(node, filter=wanted("B"))
-        await until(lambda: len(again.deliveries) == 1)
+        await eventually(lambda: len(again.deliveries) == 1)
         assert picked(again.deliveries[0]) == {1: b"b"}
         assert await backlog(node) == 1
 
@@ -252,18 +253,18 @@ async def test_seek_asks_the_filter_again_and_readers_have_one_too() -> None:
         publisher = await Publisher.open(node)
         for n in range(6):
             await publish(publisher, [b"%da" % n, b"%db" % n], ["A", "B"])
-        await until(lambda: len(subscriber.deliveries) == 6)
+        await eventually(lambda: len(subscriber.deliveries) == 6)
         await subscriber.session.seek(initial_position=EARLIEST)
-        await until(lambda: len(subscriber.deliveries) == 12)
+        await eventually(lambda: len(subscriber.deliveries) == 12)
         assert received(subscriber)[6:] == [b"%da" % n for n in range(6)]
 
         reader = await Subscriber.open(node, "", initial_position=EARLIEST, filter=wanted("B"))
-        await until(lambda: len(reader.deliveries) == 6)
+        await eventually(lambda: len(reader.deliveries) == 6)
         assert received(reader) == [b"%db" % n for n in range(6)]
         third = subscriber.deliveries[2]
         start = MessagePosition(third.ledger_id, third.entry_id, 1)
         later = await Subscriber.open(node, "", start=start, filter=wanted("A || B"))
-        await until(lambda: len(received(later)) == 6)
+        await eventually(lambda: len(received(later)) == 6)
         assert received(later)[0] == b"3a"
 
 
@@ -283,7 +284,7 @@ async def test_long_batches_are_gone_through_in_turns(monkeypatch: pytest.Monkey
                 ],
             )
 
-        await until(lambda: len(received(subscriber)) >= 100)
+        await eventually(lambda: len(received(subscriber)) >= 100)
         assert received(subscriber) == [b"%d" % n for n in range(7, 1_000, 10)]
         assert await backlog(node) == 100
 
@@ -344,7 +345,7 @@ async def test_what_cannot_be_read_is_delivered_as_it_is() -> None:
         publisher.session.publish(no_text)
         publisher.session.publish(no_payload)
 
-        await until(lambda: len(subscriber.deliveries) == 2)
+        await eventually(lambda: len(subscriber.deliveries) == 2)
         first, second = subscriber.deliveries
         assert first.entry.endswith(no_text) and first.skip == b""
         assert second.entry.endswith(no_payload) and second.skip == b"\x02"
@@ -366,7 +367,7 @@ async def test_random_filters_pass_exactly_what_matches() -> None:
                 node, asked, initial_position=EARLIEST, filter=wanted(asked)
             )
             expected = [payload for payload, tag in sent if tag in asked]
-            await until(lambda: len(received(subscriber)) >= len(expected))  # noqa: B023
+            await eventually(lambda: len(received(subscriber)) >= len(expected))  # noqa: B023
             await settle()
             assert received(subscriber) == expected
             assert await backlog(node, asked) == len(expected)

@@ -17,7 +17,8 @@ from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported, Operati
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from tests.broker.served import served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -186,7 +187,7 @@ async def test_the_blocking_sdk_and_the_command_line() -> None:
 
     async with world() as made, served(made) as broker:
         await asyncio.get_running_loop().run_in_executor(None, work, broker.url)
-        await until(
+        await eventually(
             lambda: (
                 not any(
                     one.consumers for one in broker.node.broker.registry.all()[0].subscriptions()

@@ -21,7 +21,8 @@ from broker.topic.subscriptions.subscription_report import snapshot_of
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument
 from tests.broker.keyed_batches import publish
-from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 KEY_SHARED = SubscriptionKind.KEY_SHARED
@@ -44,7 +45,7 @@ async def test_each_key_goes_to_one_consumer_and_consumers_share_the_keys() -> N
 
         await publish(publisher, keys)
         await publish(publisher, list(reversed(keys)))
-        await until(lambda: sum(len(one.payloads) for one in consumers) == 400)
+        await eventually(lambda: sum(len(one.payloads) for one in consumers) == 400)
 
         owned = [keys_of(one) for one in consumers]
         assert sum(map(len, owned)) == 200
@@ -60,7 +61,7 @@ async def test_messages_without_a_key_go_to_a_consumer_with_capacity() -> None:
 
         await publish(publisher, [None] * 10)
         await publisher.publish(b"x", b"y")
-        await until(lambda: len(free.payloads) == 11)
+        await eventually(lambda: len(free.payloads) == 11)
 
         assert len(full.payloads) == 1
 
@@ -72,7 +73,7 @@ async def test_the_ordering_key_counts_before_the_partition_key() -> None:
         publisher = await Publisher.open(node)
 
         await publish(publisher, [f"k{n}" for n in range(50)], ordering_keys=["same"] * 50)
-        await until(lambda: sum(len(one.payloads) for one in consumers) == 50)
+        await eventually(lambda: sum(len(one.payloads) for one in consumers) == 50)
 
         assert sorted(len(one.payloads) for one in consumers) == [0, 0, 0, 50]
 
@@ -104,7 +105,7 @@ async def test_others_pass_the_keys_of_a_consumer_without_permits_up_to_a_bound(
         assert len(quick.payloads) < 24 * len(mine)
 
         slow.session.add_permits(10_000)
-        await until(lambda: len(quick.payloads) + len(slow.payloads) == 24 * 20)
+        await eventually(lambda: len(quick.payloads) + len(slow.payloads) == 24 * 20)
         for consumer in (slow, quick):
             check_order(consumer.payloads)
 
@@ -159,7 +160,7 @@ async def test_what_a_leaving_consumer_had_comes_first_and_in_order() -> None:
 
         leaving.session.close()
 
-        await until(lambda: sum(len(one.payloads) for one in staying) == 40)
+        await eventually(lambda: sum(len(one.payloads) for one in staying) == 40)
         for one in staying:
             check_order(one.payloads)
 
@@ -179,7 +180,7 @@ async def test_a_key_does_not_wait_for_ever_for_an_owner_that_takes_nothing() ->
             if len(quick.payloads) == 40:
                 break
             seen = len(quick.payloads)
-            await until(lambda: len(quick.payloads) > seen)  # noqa: B023
+            await eventually(lambda: len(quick.payloads) > seen)  # noqa: B023
 
         assert len(quick.payloads) == 40
         check_order(quick.payloads)
@@ -207,13 +208,13 @@ async def test_a_seek_begins_anew_at_the_right_consumers() -> None:
         publisher = await Publisher.open(node)
         keys: list[str | None] = [f"k{number}" for number in range(20)]
         await publish(publisher, keys)
-        await until(lambda: sum(len(one.payloads) for one in consumers) == 20)
+        await eventually(lambda: sum(len(one.payloads) for one in consumers) == 20)
         consumers[0].session.negative(positions_of(consumers[0].deliveries), 3_600_000)
         before = [keys_of(one) for one in consumers]
 
         await consumers[1].session.seek(initial_position=EARLIEST)
 
-        await until(lambda: sum(len(one.payloads) for one in consumers) == 40)
+        await eventually(lambda: sum(len(one.payloads) for one in consumers) == 40)
         assert [keys_of(one) for one in consumers] == before
         assert snapshot_of(await subscription_of(node)).delayed == 0
 
@@ -383,7 +384,7 @@ async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -
                 member.session.acknowledge([at[number] for _, number in mine], None, lambda _: None)
         return subscription.backlog_messages == 0
 
-    await until(all_of_it)
+    await eventually(all_of_it)
     first = min((numbers[0] for numbers in published.values()), default=0)
     assert watcher.settled == set(range(first, first + total))
     stats = snapshot_of(subscription)

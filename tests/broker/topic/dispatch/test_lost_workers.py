@@ -15,7 +15,8 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.world import Publisher, Subscriber, until, world
+from tests.broker.world import Publisher, Subscriber, world
+from tests.support.waiting import eventually
 
 SOON = TopicPolicies(consumer_return_ms=50)
 MAX_DELIVERIES = 3
@@ -104,7 +105,7 @@ async def a_life(
                 kill(consumer)
 
         working = asyncio.create_task(work_until_killed())
-        await until(lambda: working.done() or all_settled(broker))
+        await eventually(lambda: working.done() or all_settled(broker))
         if working.cancel():
             await asyncio.wait([working])
             return False
@@ -205,7 +206,7 @@ async def test_with_handlers_of_which_several_run_at_a_time() -> None:
                     done.append(message.data)
 
                 await client.start_listeners()
-                await until(lambda ended=ended: ended.is_set() or all_settled(broker))
+                await eventually(lambda ended=ended: ended.is_set() or all_settled(broker))
                 deaths += ended.is_set()
                 assert deaths <= MAX_DELIVERIES + 1
                 (listener,) = client._all_listeners()._bound
@@ -232,5 +233,5 @@ async def test_a_lost_connection_of_a_0_1_client_makes_no_dead_letter_the_first_
         assert consumer.deliveries[0].redelivery_count == 0
         consumer.session.connection_lost()
         subscription = (await node.topic()).state.subscriptions["s"]
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
         assert await dead_payloads(node) == [b"job"]

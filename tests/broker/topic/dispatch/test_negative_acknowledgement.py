@@ -28,9 +28,9 @@ from tests.broker.world import (
     payloads_of,
     positions_of,
     settle,
-    until,
     world,
 )
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 HOLD, PASS = HoldFailedKeys.HOLD, HoldFailedKeys.PASS
@@ -79,7 +79,7 @@ async def test_what_is_given_back_unused_is_not_counted() -> None:
         publisher = await Publisher.open(node)
         await publisher.publish(b"1", b"2")
         for _ in range(5):
-            await until(lambda: bool(one.deliveries))
+            await eventually(lambda: bool(one.deliveries))
             one.session.negative(positions_of(one.deliveries), counted=False)
             one.deliveries.clear()
 
@@ -261,7 +261,7 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
         publisher = await Publisher.open(node)
         await publish(publisher, a1="a", b1="b")
         for attempt in range(3):
-            await until(lambda: one.payloads.count(b"a1") == attempt + 1)  # noqa: B023
+            await eventually(lambda: one.payloads.count(b"a1") == attempt + 1)  # noqa: B023
             one.session.negative(
                 positions_of(one.deliveries, b"a1"), reason=f"{attempt} " + "é" * 2_000
             )
@@ -280,7 +280,7 @@ async def test_a_message_is_given_up_after_so_many_deliveries(
         assert Block.DEAD_LETTERING in [one.reason for one in stats.blocked]
 
         await undertaker.bury()
-        await until(lambda: b"a2" in one.payloads)
+        await eventually(lambda: b"a2" in one.payloads)
         assert snapshot_of(subscription).dead_lettering == 0
         assert subscription.backlog_messages == 2
 

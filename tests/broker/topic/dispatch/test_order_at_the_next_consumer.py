@@ -8,7 +8,8 @@ from broker.api.requests import HoldFailedKeys, SubscriptionKind
 from magnetar.errors import InvalidArgument
 from tenants.policies import TopicPolicies
 from tests.broker.redeliveries import KINDS, later, next_owner, publish, subscription_of
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 HOLD = HoldFailedKeys.HOLD
 ONE_AT_A_TIME = [SubscriptionKind.EXCLUSIVE, SubscriptionKind.FAILOVER]
@@ -109,7 +110,7 @@ async def test_where_keys_hold_no_acknowledgement_means_all_before_a_message(
         await one.receive(1)
         one.session.negative(positions_of(one.deliveries, b"a1"), 60_000)
         await publish(publisher, a2="a", b1="b")
-        await until(lambda: b"b1" in one.payloads)
+        await eventually(lambda: b"b1" in one.payloads)
         (last,) = positions_of(one.deliveries, b"b1")
 
         refused = await one.acknowledge(cumulative=last)

@@ -15,7 +15,8 @@ from magnetar.errors import ConnectionFailed, NotSupported
 from metadata.levels import PRIORITIES
 from tenants.policies import TopicPolicies
 from tests.broker.features.transactions.conftest import RELOADS, Transaction, made, reload
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until
+from tests.broker.world import Publisher, Subscriber, positions_of, settle
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 
@@ -32,7 +33,7 @@ async def publish(node, *names: str, **columns):
     publisher, priorities = await Publisher.open(node), [int(one[0]) for one in names]
     columns["priorities"] = priorities if any(priorities) else None
     publisher.session.publish(publisher.batch(*map(str.encode, names), **columns))
-    await until(lambda: bool(publisher.receipts))
+    await eventually(lambda: bool(publisher.receipts))
     publisher.session.close(permanently=True)
     return publisher.receipts[0]
 

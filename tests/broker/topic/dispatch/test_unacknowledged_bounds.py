@@ -13,7 +13,8 @@ from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.subscriptions.subscription_report import snapshot_of
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 THREE = TopicPolicies(max_unacked_messages_per_consumer=3)
@@ -55,11 +56,11 @@ async def test_a_consumer_holds_no_more_than_it_may(
         assert Block.CONSUMER_BOUND in reasons_of(subscription)
         assert sum("unacknowledged" in record.message for record in caplog.records) == 1
         await one.acknowledge(*positions_of(one.deliveries, b"1"))
-        await until(lambda: one.payloads == [b"0", b"1", b"2", b"3"])
+        await eventually(lambda: one.payloads == [b"0", b"1", b"2", b"3"])
         one.session.redeliver(positions_of(one.deliveries, b"0"))
         assert await one.receive(5) == [b"0", b"1", b"2", b"3", b"0"]
         await one.acknowledge(*positions_of(one.deliveries))
-        await until(lambda: len(one.payloads) == 7)
+        await eventually(lambda: len(one.payloads) == 7)
         assert one.session.unacknowledged == 2
 
 
@@ -164,7 +165,7 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert one.session.unacknowledged == 20
         await one.session.seek(initial_position=EARLIEST)
         assert one.session.unacknowledged == 0
-        await until(lambda: one.session.unacknowledged == 60)
+        await eventually(lambda: one.session.unacknowledged == 60)
         one.session.close()
         assert subscription.dispatcher.in_flight.messages == 0
         assert subscription.dispatcher.waiting.delivered == 60

@@ -29,9 +29,9 @@ from tests.broker.world import (
     Subscriber,
     World,
     settle,
-    until,
     world,
 )
+from tests.support.waiting import eventually
 
 
 async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why() -> None:
@@ -51,7 +51,7 @@ async def test_a_dead_letter_has_all_of_its_message_and_says_where_from_and_why(
                 properties=[None, {"color": "red"}, None],
             )
         )
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         source = await DeadLetterSource.open(node)
 
@@ -110,7 +110,7 @@ async def test_messages_out_of_a_compressed_batch_keep_their_checksums() -> None
         publisher.session.publish(
             encode_batch("p", 0, payloads, publish_time_ms=1, codec=Codec.ZSTD, columns=Columns())
         )
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         source = await DeadLetterSource.open(node)
 
@@ -135,7 +135,7 @@ async def test_what_cannot_go_out_waits_unacknowledged_says_why_and_goes_in_orde
 
         for one in stored:
             await source.give(one.ledger_id, one.entry_id)
-        await until(lambda: made.forwarder.openings >= 3)
+        await eventually(lambda: made.forwarder.openings >= 3)
 
         assert source.done == []
         assert source.subscription.backlog_messages == 5
@@ -187,17 +187,19 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
                 partition_keys=["k", "k", "other", None, "k"],
             )
         )
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         source = await DeadLetterSource.open(node)
         (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=2_000)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11111)
-        await until(lambda: source.subscription.backlog_messages == 3)
+        await eventually(lambda: source.subscription.backlog_messages == 3)
 
         assert await dead_payloads(node) == [b"other", b"no key"]
-        await until(lambda: source.queue.messages_aside == 3)  # each retry takes them out briefly
-        await until(
+        await eventually(
+            lambda: source.queue.messages_aside == 3
+        )  # each retry takes them out briefly
+        await eventually(
             lambda: "max_message_size_bytes" in source.topic.forward_queues.problems.get("s", "")
         )
         assert source.done == []
@@ -224,7 +226,7 @@ async def test_one_that_does_not_read_is_set_aside_and_others_go_on() -> None:
         await source.wait_done()
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "checksum" in source.topic.forward_queues.problems.get("s", ""))
+        await eventually(lambda: "checksum" in source.topic.forward_queues.problems.get("s", ""))
 
         entry.body = whole
         await source.wait_done(2)
@@ -243,7 +245,7 @@ async def test_what_others_acknowledged_meanwhile_is_not_sent() -> None:
         source.subscription.acknowledge(
             [MessagePosition(stored.ledger_id, stored.entry_id, 0)], None, lambda _error: None
         )
-        await until(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog_messages == 1)
         made.forwarder.failure = None
         await source.wait_done()
 
@@ -264,13 +266,13 @@ async def killed_on_the_way(made: World, *, stored: bool) -> Node:
 
     await source.give(receipt.ledger_id, receipt.entry_id)
     if stored:
-        await until(lambda: bool(made.forwarder.batches))
+        await eventually(lambda: bool(made.forwarder.batches))
     else:
-        await until(lambda: DEAD in source.subscription.forward_plans)
+        await eventually(lambda: DEAD in source.subscription.forward_plans)
         await settle()
     assert source.subscription.backlog_messages == 2
     await made.kill(node)
-    await until(lambda: len(dead_owner.broker.directory.all()) == 1)
+    await eventually(lambda: len(dead_owner.broker.directory.all()) == 1)
     made.forwarder.lose_responses = False
     made.forwarder.gate.set()
     return dead_owner
@@ -282,7 +284,7 @@ async def test_an_owner_killed_after_the_dead_letter_was_stored_repeats_nothing(
 
         topic = await second.topic()
         subscription = topic.state.subscriptions["s"]
-        await until(lambda: not subscription.forward_plans)
+        await eventually(lambda: not subscription.forward_plans)
 
         assert subscription.cursor.mask(0, 2) == 0b01
         consumer = await Subscriber.open(second)
@@ -296,7 +298,7 @@ async def test_an_owner_killed_before_the_dead_letter_was_stored_loses_nothing()
 
         topic = await second.topic()
         subscription = topic.state.subscriptions["s"]
-        await until(lambda: not subscription.forward_plans)
+        await eventually(lambda: not subscription.forward_plans)
 
         assert subscription.backlog_messages == 2
         assert await dead_payloads(second) == []
@@ -334,7 +336,9 @@ async def test_a_broker_that_lost_the_topic_sends_nothing() -> None:
 
         source.topic.write_state = fenced  # type: ignore[method-assign, assignment]
         await source.give(stored.ledger_id, stored.entry_id)
-        await until(lambda: "another owner" in source.topic.forward_queues.problems.get("s", ""))
+        await eventually(
+            lambda: "another owner" in source.topic.forward_queues.problems.get("s", "")
+        )
 
         assert made.forwarder.batches == []
         assert source.done == []
@@ -349,7 +353,7 @@ async def test_what_waits_follows_the_subscription_to_another_dead_letter_topic(
         made.forwarder.failing[DEAD] = TopicTerminated("the topic takes no more")
         for one in stored[:2]:
             await source.give(one.ledger_id, one.entry_id)
-        await until(lambda: made.forwarder.openings >= 2)
+        await eventually(lambda: made.forwarder.openings >= 2)
 
         source.subscription.options.dead_letter_topic = "other"
         await source.wait_done(2)
@@ -374,7 +378,7 @@ async def test_a_seek_takes_back_what_was_given_up() -> None:
 
         await consumer.session.seek(initial_position=EARLIEST)
         made.forwarder.failure = None
-        await until(lambda: source.topic.forward_queues.waiting_messages == 0)
+        await eventually(lambda: source.topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == []
         assert source.subscription.backlog_messages == 1
@@ -389,7 +393,7 @@ async def test_a_plan_is_kept_by_snapshots_and_forgotten_by_a_seek() -> None:
         source = DeadLetterSource(node, await node.topic())
         made.forwarder.gate.clear()
         await source.give(stored.ledger_id, stored.entry_id)
-        await until(lambda: DEAD in source.subscription.forward_plans)
+        await eventually(lambda: DEAD in source.subscription.forward_plans)
 
         records = source.topic.state.snapshot()
         assert [one for one in records if isinstance(one, ForwardPlanned)] == [

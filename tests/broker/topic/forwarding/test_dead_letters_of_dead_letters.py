@@ -9,9 +9,9 @@ import pytest
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.dead_letter import MAX_LEVELS, DeadLetter, with_dead_letter, without_dead_letter
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.served import served
 from tests.broker.world import world
+from tests.support.waiting import eventually
 
 FIRST, SECOND = "orders-billing-dead", "orders-billing-dead-triage-dead"
 ORDERS = "persistent://public/default/orders"

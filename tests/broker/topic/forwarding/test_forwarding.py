@@ -15,7 +15,8 @@ from magnetar.errors import AlreadyClosed, InvalidTopicName, ProducerFenced
 from magnetar.runtime.network import Address
 from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.world import TOPIC, Publisher, TestClock, settle, until, world
+from tests.broker.world import TOPIC, Publisher, TestClock, settle, world
+from tests.support.waiting import eventually
 
 ELSEWHERE = "persistent://public/default/elsewhere"
 
@@ -99,7 +100,7 @@ async def test_producers_are_bounded_and_those_at_rest_are_evicted() -> None:
         busy.discard()
         await waiting
         producers = (await broker.node.topic(ELSEWHERE)).publishing.producers
-        await until(lambda: set(producers) == {"three", "four"})
+        await eventually(lambda: set(producers) == {"three", "four"})
         third.release()
 
 
@@ -111,7 +112,7 @@ async def test_a_producer_at_rest_for_long_is_closed() -> None:
 
         producer.release()
 
-        await until(lambda: forwarder.open_producers == 0)
+        await eventually(lambda: forwarder.open_producers == 0)
 
 
 async def test_what_cannot_be_opened_raises_and_takes_no_slot() -> None:

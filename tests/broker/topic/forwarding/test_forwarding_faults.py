@@ -13,7 +13,8 @@ from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_payloads
 from tests.broker.memory_forwarder import MemoryForwarder, MemoryForwardProducer
 from tests.broker.redriving import REQUEST, payloads
-from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, until, world
+from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, world
+from tests.support.waiting import eventually
 
 MESSAGES = [b"%d" % number for number in range(60)]
 
@@ -101,7 +102,7 @@ async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
             node = await next_owner(made, number)
 
         source = await give_all_up(node)
-        await until(lambda: not source.subscription.backlog_messages)
+        await eventually(lambda: not source.subscription.backlog_messages)
 
         assert await dead_payloads(node) == MESSAGES
 
@@ -122,7 +123,7 @@ async def test_every_redriven_message_arrives_once_and_in_order(seed: int) -> No
                 ],
             )
             publisher.session.publish(batch)
-        await until(lambda: sum(one.count for one in publisher.receipts) == 60)
+        await eventually(lambda: sum(one.count for one in publisher.receipts) == 60)
         for number in range(2, 6):
             run = asyncio.ensure_future(one_run(node))
             await asyncio.sleep(chance.random() * 0.05)

@@ -9,7 +9,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.many_topics.topic_choice import TopicPattern
 from magnetar.topic import TopicName
 from tests.client.partitioned import place, received
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 DEFAULT = "orders-billing-dead"
@@ -49,7 +49,7 @@ async def fail_four(here, target=None):
         await (await producer.send_many([b"x"] * 4))
         for message in await received(consumer, 4):
             consumer.negative_acknowledge(message, 0)
-        await until(lambda: backlog(here, "orders", "billing") == 0)
+        await eventually(lambda: backlog(here, "orders", "billing") == 0)
 
 
 async def two_hours_later(here, name):
@@ -58,7 +58,7 @@ async def two_hours_later(here, name):
     for topic in logs(here, name):
         for _ in range(3):
             await topic.maintain()
-            await until(lambda topic=topic: topic.quota._evicting is None)
+            await eventually(lambda topic=topic: topic.quota._evicting is None)
 
 
 @pytest.mark.parametrize("limit", LIMITS)
@@ -81,7 +81,7 @@ async def test_only_a_limit_of_their_own_topic_discards_dead_letters(
         assert backlog(here, dead, "redrive") == 4
 
         await admin.policies.set(LIMITS[limit], topic=dead)
-        await until(lambda: all(one.policies.set_for_topic for one in logs(here, dead)))
+        await eventually(lambda: all(one.policies.set_for_topic for one in logs(here, dead)))
         await two_hours_later(here, dead)
         assert backlog(here, dead, "redrive") < 4
 

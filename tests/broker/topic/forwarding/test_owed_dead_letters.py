@@ -12,16 +12,8 @@ from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.prepared_topics import prepared
 from tests.broker.redeliveries import next_owner, subscription_of
-from tests.broker.world import (
-    Node,
-    Publisher,
-    Subscriber,
-    World,
-    positions_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import Node, Publisher, Subscriber, World, positions_of, settle, world
+from tests.support.waiting import eventually
 
 FAST = BrokerLimits(
     idle_unload_s=0.0, topic_scan_reads_per_second=1e6, topic_scan_loads_per_second=1e6
@@ -39,7 +31,7 @@ async def given_up(made: World, node: Node, **options: object) -> Subscriber:
     await one.receive(3)
     one.session.negative(positions_of(one.deliveries, b"bad", b"worse"), reason="no")
     await one.acknowledge(*positions_of(one.deliveries, b"good"))
-    await until(lambda: made.forwarder.openings > 0)
+    await eventually(lambda: made.forwarder.openings > 0)
     return one
 
 
@@ -51,7 +43,7 @@ async def test_the_next_owner_writes_them_though_nobody_is_attached() -> None:
         made.forwarder.failure = None
 
         subscription = await subscription_of(second)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(second) == [b"bad", b"worse"]
 
@@ -69,7 +61,7 @@ async def test_a_topic_that_owes_some_is_loaded_without_a_request(killed: bool) 
         second = await made.broker("b2", limits=FAST)
 
         await second.broker.parts.topic_scanner.scan()
-        await until(lambda: len(made.forwarder.batches) > 0)
+        await eventually(lambda: len(made.forwarder.batches) > 0)
         await settle()
 
         assert second.broker.parts.topic_scanner.visits == 1
@@ -89,8 +81,8 @@ async def test_a_topic_that_owes_some_is_not_unloaded() -> None:
         assert not topic.closed
 
         made.forwarder.failure = None
-        await until(lambda: topic.forward_queues.waiting_messages == 0)
-        await until(lambda: not topic.in_use)
+        await eventually(lambda: topic.forward_queues.waiting_messages == 0)
+        await eventually(lambda: not topic.in_use)
         await node.broker.parts.maintenance.maintain(topic)
         assert topic.closed
 
@@ -107,7 +99,7 @@ async def test_a_consumer_of_another_type_makes_no_second_ones() -> None:
         topic = await node.topic()
         assert topic.forward_queues.waiting_messages == 2
         made.forwarder.failure = None
-        await until(lambda: topic.forward_queues.waiting_messages == 0)
+        await eventually(lambda: topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
         assert one.payloads == []
@@ -126,7 +118,7 @@ async def test_what_expires_after_it_was_given_up_is_written_once() -> None:
         await subscription.backlog_expiry.run()
         assert subscription.expiry.dead_lettering_messages == 2
         made.forwarder.failure = None
-        await until(lambda: topic.forward_queues.waiting_messages == 0)
+        await eventually(lambda: topic.forward_queues.waiting_messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
 
@@ -150,7 +142,7 @@ async def test_they_do_not_expire_while_they_wait(how: str) -> None:
         assert subscription.backlog_messages == 2
 
         made.forwarder.failure = None
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(node) == [b"bad", b"worse"]
         assert subscription.expiry.expired_messages == 0
@@ -182,7 +174,7 @@ async def test_after_a_seek_they_are_given_up_anew() -> None:
 
         one.session.negative(positions_of(one.deliveries[2:], b"bad"))
         topic = await node.topic()
-        await until(
+        await eventually(
             lambda: topic.forward_queues.waiting_messages == 0 and bool(made.forwarder.batches)
         )
 

@@ -8,7 +8,8 @@ from magnetar.errors import ConnectionFailed, TopicNotFound, TopicTerminated
 from magnetar.topic import TopicName
 from tests.broker.dead_lettering import DEAD, dead_payloads
 from tests.broker.redeliveries import next_owner, subscription_of
-from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 KEYS = ["a", "b", None, "c", "a", "b", None, "d"]
 NAMES = [b"%d" % number for number in range(8)]
@@ -39,7 +40,7 @@ async def test_a_key_goes_to_one_partition_and_what_has_none_to_all() -> None:
         await partitioned(node, 4)
         await given_up(node)
         subscription = await subscription_of(node)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         parts = await found(node, 4)
         assert sorted(name for part in parts for name in part) == NAMES
@@ -56,13 +57,13 @@ async def test_what_may_be_in_a_partition_goes_to_no_other_when_there_are_more()
         made.forwarder.lose_responses = True
         await given_up(node)
         subscription = await subscription_of(node)
-        await until(lambda: len(made.forwarder.batches) > 0)
+        await eventually(lambda: len(made.forwarder.batches) > 0)
         assert subscription.forward_plans
         second = await next_owner(made, node)
         await second.broker.catalog.grow_topic(TopicName.parse(DEAD), 7)
         made.forwarder.lose_responses = False
         subscription = await subscription_of(second)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert sorted(name for part in await found(second, 7) for name in part) == NAMES
 
@@ -74,14 +75,14 @@ async def test_what_waits_for_a_partition_stays_there_and_goes_when_it_can() -> 
         for number in range(2):
             made.forwarder.failing[f"{DEAD}-partition-{number}"] = ConnectionFailed("not now")
         await given_up(node)
-        await until(lambda: made.forwarder.openings > 6)
+        await eventually(lambda: made.forwarder.openings > 6)
         topic = await node.topic()
         assert topic.forward_queues.waiting_messages == 8
         assert "not now" in topic.forward_queues.problems["s"]
 
         made.forwarder.failing.clear()
         subscription = await subscription_of(node)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         parts = await found(node, 2)
         assert sorted(name for part in parts for name in part) == NAMES
@@ -93,7 +94,7 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         node = await made.broker()
         made.forwarder.lose_responses = True
         one = await given_up(node)
-        await until(lambda: len(made.forwarder.batches) > 0)
+        await eventually(lambda: len(made.forwarder.batches) > 0)
         made.forwarder.failing[DEAD] = ConnectionFailed("cannot be asked now")
         one.session.close()
         subscription = await subscription_of(node)
@@ -110,7 +111,7 @@ async def test_what_may_be_in_a_former_dead_letter_topic_goes_to_no_other() -> N
         assert await dead_payloads(second, OTHER) == []
         made.forwarder.failing.clear()
         subscription = await subscription_of(second)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(second) == NAMES
         assert await dead_payloads(second, OTHER) == two.payloads == []
@@ -122,17 +123,17 @@ async def test_what_waits_at_the_next_owner_follows_to_another_topic_too() -> No
         made.forwarder.gate.clear()
         await given_up(node)
         subscription = await subscription_of(node)
-        await until(lambda: bool(subscription.forward_plans))
+        await eventually(lambda: bool(subscription.forward_plans))
         made.forwarder.failing[DEAD] = ConnectionFailed("cannot be asked now")
         second = await next_owner(made, node)
         made.forwarder.gate.set()
         topic = await second.topic()
-        await until(lambda: topic.forward_queues.waiting_messages == 8)
+        await eventually(lambda: topic.forward_queues.waiting_messages == 8)
 
         subscription = await subscription_of(second)
         subscription.options.dead_letter_topic = OTHER
         made.forwarder.failing[DEAD] = TopicNotFound("it was deleted")
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(second, OTHER) == NAMES
 
@@ -143,14 +144,14 @@ async def test_what_a_terminated_topic_refused_follows_to_another() -> None:
         made.forwarder.gate.clear()
         await given_up(node)
         subscription = await subscription_of(node)
-        await until(lambda: bool(subscription.forward_plans))
+        await eventually(lambda: bool(subscription.forward_plans))
         await (await node.topic(DEAD)).terminate()
         made.forwarder.gate.set()
         topic = await node.topic()
-        await until(lambda: "terminated" in str(topic.forward_queues.problems))
+        await eventually(lambda: "terminated" in str(topic.forward_queues.problems))
 
         subscription.options.dead_letter_topic = OTHER
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(node, OTHER) == NAMES
 
@@ -162,17 +163,17 @@ async def test_a_topic_that_never_reports_again_keeps_nothing_back(restarted: bo
         node = await made.broker()
         made.forwarder.lose_responses = True
         await given_up(node)
-        await until(lambda: len(made.forwarder.batches) > 0)
+        await eventually(lambda: len(made.forwarder.batches) > 0)
         made.forwarder.failing[DEAD] = TopicTerminated("it takes no messages")
         if restarted:
             node = await next_owner(made, node)
         made.forwarder.lose_responses = False
         topic = await node.topic()
-        await until(lambda: "takes no messages" in str(topic.forward_queues.problems))
-        await until(lambda: topic.forward_queues.waiting_messages == 8)
+        await eventually(lambda: "takes no messages" in str(topic.forward_queues.problems))
+        await eventually(lambda: topic.forward_queues.waiting_messages == 8)
 
         subscription = await subscription_of(node)
         subscription.options.dead_letter_topic = OTHER
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
 
         assert await dead_payloads(node, OTHER) == NAMES

@@ -14,7 +14,8 @@ from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from tests.broker.dead_lettering import DEAD, dead_letters, dead_payloads
 from tests.broker.served import Served, served
-from tests.broker.world import settle, until, world
+from tests.broker.world import settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 POISON = b"poison"
@@ -77,9 +78,9 @@ async def test_poison_backs_off_becomes_a_dead_letter_and_is_handled_when_redriv
         await publish(client, messages)
         handler = await subscribed(client)
         work = asyncio.ensure_future(handler.run())
-        await until(lambda: len(handler.handled) == 48)
+        await eventually(lambda: len(handler.handled) == 48)
         topic = await broker.node.topic()
-        await until(lambda: not topic.state.subscriptions["s"].backlog_messages)
+        await eventually(lambda: not topic.state.subscriptions["s"].backlog_messages)
 
         assert handler.failures == Counter({content: 3 for content in poison})
         assert sorted(await dead_payloads(broker.node)) == poison
@@ -90,7 +91,7 @@ async def test_poison_backs_off_becomes_a_dead_letter_and_is_handled_when_redriv
 
         handler.cured = True
         report = await client.redrive("orders-s-dead")
-        await until(lambda: len(handler.handled) == 60)
+        await eventually(lambda: len(handler.handled) == 60)
         work.cancel()
         await asyncio.gather(work, return_exceptions=True)
 
@@ -112,7 +113,7 @@ async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_top
         handler = await subscribed(client, ConsumerType.KeyShared)
         handler_task = asyncio.ensure_future(handler.run())
         topic = await broker.node.topic()
-        await until(lambda: len(handler.handled) == 20 and bool(topic.forward_queues.problems))
+        await eventually(lambda: len(handler.handled) == 20 and bool(topic.forward_queues.problems))
         await settle()
 
         assert handler.failures[b"poison"] == 3
@@ -121,7 +122,7 @@ async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_top
         assert "takes no more" in topic.forward_queues.problems["s"]
 
         made.forwarder.failing.clear()
-        await until(lambda: b"behind it" in handler.handled)
+        await eventually(lambda: b"behind it" in handler.handled)
         handler_task.cancel()
         await asyncio.gather(handler_task, return_exceptions=True)
         assert await dead_payloads(broker.node) == [b"poison"]
@@ -140,16 +141,16 @@ async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_n
                 made.forwarder.lose_responses = True
                 for _ in range(4):
                     await handler.handle(await handler.consumer.receive(5_000))
-                await until(lambda: bool(made.forwarder.batches))
+                await eventually(lambda: bool(made.forwarder.batches))
                 assert await backlog(owner) == 1
                 await made.kill(owner.node)
-        await until(lambda: len(other.node.broker.directory.all()) == 1)
+        await eventually(lambda: len(other.node.broker.directory.all()) == 1)
         made.forwarder.lose_responses = False
 
         async with Client(other.url) as client:
             handler = await subscribed(client)
             topic = await other.node.topic()
-            await until(lambda: not topic.state.subscriptions["s"].backlog_messages)
+            await eventually(lambda: not topic.state.subscriptions["s"].backlog_messages)
 
             assert await dead_payloads(other.node) == [b"poison"]
             with pytest.raises(OperationTimeout):

@@ -15,7 +15,8 @@ from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import DEAD, dead_payloads
 from tests.broker.redriving import REQUEST, given_up, messages, payloads
-from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, until, world
+from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, world
+from tests.support.waiting import eventually
 
 OTHER = "persistent://public/default/other"
 
@@ -167,7 +168,7 @@ async def test_one_run_at_a_time() -> None:
         made.forwarder.gate.clear()
         first = asyncio.ensure_future(redrive(node))
         topic = await node.topic(DEAD)
-        await until(lambda: TOPIC in topic.state.subscriptions["redrive"].forward_plans)
+        await eventually(lambda: TOPIC in topic.state.subscriptions["redrive"].forward_plans)
 
         with pytest.raises(ConsumerBusy):
             await redrive(node)
@@ -182,7 +183,7 @@ async def cut_off(made: World, *, stored: bool) -> Node:
     other = await made.broker("b2")
     await given_up(node, b"a", b"b", b"c")
     await made.kill(node)
-    await until(lambda: len(other.broker.directory.all()) == 1)
+    await eventually(lambda: len(other.broker.directory.all()) == 1)
     await other.topic(TOPIC)  # the target is not the one that dies
     dying = await made.broker("b3")
     topic = await dying.topic(DEAD)
@@ -193,11 +194,11 @@ async def cut_off(made: World, *, stored: bool) -> Node:
     run = asyncio.ensure_future(redrive(dying))
     subscription = topic.state.subscriptions["redrive"]
     before = len(made.forwarder.batches)
-    await until(lambda: TOPIC in subscription.forward_plans)
+    await eventually(lambda: TOPIC in subscription.forward_plans)
     if stored:
-        await until(lambda: len(made.forwarder.batches) > before)
+        await eventually(lambda: len(made.forwarder.batches) > before)
     await made.kill(dying)
-    await until(lambda: len(other.broker.directory.all()) == 1)
+    await eventually(lambda: len(other.broker.directory.all()) == 1)
     await asyncio.gather(run, return_exceptions=True)
     made.forwarder.lose_responses = False
     made.forwarder.gate.set()
@@ -249,7 +250,7 @@ async def test_a_topic_with_messages_on_their_way_is_in_use_and_queues_are_not_k
         topic = await node.topic(DEAD)
         made.forwarder.failing[TOPIC] = TopicTerminated("orders takes no more")
         run = asyncio.ensure_future(redrive(node))
-        await until(lambda: bool(topic.forward_queues.problems))
+        await eventually(lambda: bool(topic.forward_queues.problems))
         assert topic.forward_queues.waiting_messages == 1 and topic.in_use
 
         made.forwarder.failing.clear()

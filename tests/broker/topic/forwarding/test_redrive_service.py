@@ -22,7 +22,8 @@ from magnetar.wire import broker_pb2 as pb
 from tests.broker.dead_lettering import DEAD
 from tests.broker.redriving import given_up, payloads
 from tests.broker.served import Served, channel_to, served
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
+from tests.support.waiting import eventually
 
 DEAD_NAME = "orders-s-dead"
 
@@ -123,12 +124,12 @@ async def test_a_client_that_leaves_ends_its_redrive() -> None:
         made.forwarder.gate.clear()
         run = asyncio.ensure_future(client.redrive(DEAD_NAME))
         subscription = (await broker.node.topic(DEAD)).state.subscriptions["redrive"]
-        await until(lambda: TOPIC in subscription.forward_plans)
+        await eventually(lambda: TOPIC in subscription.forward_plans)
 
         run.cancel()
         await asyncio.gather(run, return_exceptions=True)
 
-        await until(lambda: not subscription.consumers)
+        await eventually(lambda: not subscription.consumers)
         made.forwarder.gate.set()
         await client.redrive(DEAD_NAME)
         assert await payloads(broker.node) == [b"a", b"a"]

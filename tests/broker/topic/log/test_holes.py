@@ -11,7 +11,8 @@ from broker.topic.subscriptions.backlog import skip_messages
 from magnetar.entry import MAX_MESSAGES_A_BATCH
 from magnetar.errors import RecoveryAborted, TopicNotFound
 from magnetar.ids import LedgerId
-from tests.broker.world import Node, Publisher, Subscriber, World, position_of, until, world
+from tests.broker.world import Node, Publisher, Subscriber, World, position_of, world
+from tests.support.waiting import eventually
 
 FAST = BrokerLimits(read_retry_s=0.001)
 BOOKIES = ("k1", "k2", "k3")
@@ -33,7 +34,7 @@ def damage(made: World, *entries: MessagePosition) -> None:
 
 
 async def held_up(consumer: Subscriber) -> str:
-    await until(lambda: any(isinstance(event, HeldUp) for event in consumer.events))
+    await eventually(lambda: any(isinstance(event, HeldUp) for event in consumer.events))
     return next(event.reason for event in consumer.events if isinstance(event, HeldUp))
 
 

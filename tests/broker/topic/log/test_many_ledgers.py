@@ -17,8 +17,9 @@ from metadata.levels import FIRST_LEVEL, LEVEL
 from metadata.store import MAX_VALUE_BYTES, child_names
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, encode_topic
-from tests.broker.world import TOPIC, Publisher, World, until, world
+from tests.broker.world import TOPIC, Publisher, World, world
 from tests.ledger.cluster import append
+from tests.support.waiting import eventually
 
 MAX_RECORD_BYTES = 100_000
 NOW_MS = 1_700_000_000_000
@@ -112,7 +113,7 @@ async def test_a_broker_writes_pages_once_all_brokers_read_them(level: int) -> N
         await BrokerRepository(node.session).register(
             BrokerRegistration(BrokerId("other"), "1", Address("127.0.0.1", 1), level=level)
         )
-        await until(lambda: len(node.broker.directory.all()) == 2)
+        await eventually(lambda: len(node.broker.directory.all()) == 2)
         name = next(
             name
             for name in (f"persistent://public/default/t{n}" for n in range(100))

@@ -7,7 +7,8 @@ from broker.settings import MIB, BrokerSettings
 from broker.topic.memory import read_ahead, share
 from broker.topic.memory.share import Account
 from magnetar.setting import with_settings
-from tests.broker.world import settle, until
+from tests.broker.world import settle
+from tests.support.waiting import eventually
 
 
 def memory_with(values):
@@ -84,7 +85,7 @@ async def test_a_waiter_gets_the_memory_that_another_use_frees(monkeypatch):
 
     others[0].set(0)
 
-    await until(waiting.done)
+    await eventually(waiting.done)
 
 
 async def test_read_ahead_is_evicted_from_the_largest_tenant_oldest_first(monkeypatch):
@@ -99,5 +100,5 @@ async def test_read_ahead_is_evicted_from_the_largest_tenant_oldest_first(monkey
     for name in ("b0", "a0", "a1", "a2", "a3", "a4"):
         memory.read_ahead.hold(name[0], Buffer(name), MIB)
 
-    await until(lambda: memory.used_bytes()["read_ahead"] == 4 * MIB)
+    await eventually(lambda: memory.used_bytes()["read_ahead"] == 4 * MIB)
     assert evicted == ["a0", "a1"]

@@ -8,7 +8,8 @@ from broker.api.requests import InitialPosition, SubscriptionKind
 from broker.settings import BrokerLimits
 from broker.topic.memory import read_ahead
 from tenants.policies import TopicPolicies
-from tests.broker.world import Publisher, Subscriber, positions_of, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, world
+from tests.support.waiting import eventually
 
 TINY = BrokerLimits(memory_budget_bytes=64, read_retry_s=0.001)
 EARLIEST = {"initial_position": InitialPosition.EARLIEST}
@@ -24,11 +25,11 @@ async def fill(node, **columns):
     publisher = await Publisher.open(node)
     for first in (0, 4, 8):
         publisher.session.publish(publisher.batch(*PAYLOADS[first : first + 4], **columns))
-    await until(lambda: len(publisher.receipts) == 3)
+    await eventually(lambda: len(publisher.receipts) == 3)
 
 
 async def until_evicted(node):
-    await until(lambda: not node.broker.memory.used_bytes()["read_ahead"])
+    await eventually(lambda: not node.broker.memory.used_bytes()["read_ahead"])
     for subscription in (await node.topic()).subscriptions():
         queues = subscription.dispatcher.sender.queues()
         assert not any(piece.entry.body for queue in queues for piece in queue)
@@ -63,7 +64,7 @@ async def test_an_evicted_entry_is_not_skipped_while_its_bookies_are_down():
             bookie.down = True
 
         subscriber.session.add_permits(100)
-        await until(lambda: subscription.dispatcher.problem)
+        await eventually(lambda: subscription.dispatcher.problem)
         for bookie in made.ground.bookies.bookies.values():
             bookie.down = False
 
@@ -80,7 +81,7 @@ async def test_other_keys_do_not_overtake_an_evicted_entry():
         await until_evicted(node)
         node.broker.parts.cache._limit_bytes = 10_000
         publisher.session.publish(publisher.batch(b"b1", partition_keys=["b"]))
-        await until(lambda: len(publisher.receipts) == 2)
+        await eventually(lambda: len(publisher.receipts) == 2)
 
         subscriber.session.add_permits(1)
 
@@ -134,7 +135,7 @@ async def test_a_closed_topic_returns_its_memory():
 
         await made.kill(node)
 
-        await until(lambda: not any(used().values()))
+        await eventually(lambda: not any(used().values()))
 
 
 async def test_an_urgent_entry_and_a_partly_sent_one_do_not_evict_each_other(monkeypatch):
@@ -145,7 +146,7 @@ async def test_an_urgent_entry_and_a_partly_sent_one_do_not_evict_each_other(mon
         await subscriber.receive(1)
         publisher = await Publisher.open(node)
         publisher.session.publish(publisher.batch(b"urgent", priorities=[5]))
-        await until(lambda: publisher.receipts)
+        await eventually(lambda: publisher.receipts)
         await until_evicted(node)
         log = (await node.topic()).log
         read = log.read
@@ -160,5 +161,5 @@ async def test_an_urgent_entry_and_a_partly_sent_one_do_not_evict_each_other(mon
         monkeypatch.setattr(log, "read", slow_read)
         subscriber.session.add_permits(2)
 
-        await until(lambda: len(subscriber.payloads) == 3 or len(reads) > 20)
+        await eventually(lambda: len(subscriber.payloads) == 3 or len(reads) > 20)
         assert subscriber.payloads == [PAYLOADS[0], b"urgent", PAYLOADS[1]]

@@ -10,7 +10,8 @@ import pytest
 from magnetar import Client, InitialPosition, Producer, ProducerAccessMode, sync
 from magnetar.errors import ConnectionFailed, OperationTimeout, ProducerBusy, ProducerFenced
 from tests.broker.served import Served, served
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 EXCLUSIVE = ProducerAccessMode.Exclusive
 WAIT = ProducerAccessMode.WaitForExclusive
@@ -19,13 +20,13 @@ FENCING = ProducerAccessMode.ExclusiveWithFencing
 
 async def waiting_in(broker: Served, count: int) -> None:
     topic = await broker.node.topic()
-    await until(lambda: topic.publishing.admission.waiting == count)
+    await eventually(lambda: topic.publishing.admission.waiting == count)
 
 
 async def lose_link(producer: Producer) -> None:
     assert producer._stream is not None
     producer._stream.close()
-    await until(lambda: not producer.is_connected)
+    await eventually(lambda: not producer.is_connected)
 
 
 @pytest.mark.extended
@@ -69,7 +70,7 @@ async def test_the_fenced_producer_ends() -> None:
 
         winner = await client.create_producer("orders", access_mode=FENCING)
 
-        await until(lambda: loser.closed)
+        await eventually(lambda: loser.closed)
         with pytest.raises(ProducerFenced, match="which took exclusive access"):
             loser.send(b"after")
         await winner.send(b"mine")
@@ -212,4 +213,4 @@ async def test_the_command_line_names_the_modes() -> None:
         code, said = await produce("exclusive")
         assert code == 1 and "1 other producers" in said and "Traceback" not in said
         assert (await produce("exclusive-with-fencing"))[0] == 0
-        await until(lambda: producer.closed)
+        await eventually(lambda: producer.closed)

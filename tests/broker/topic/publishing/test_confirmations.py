@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from broker.topic.publishing.confirmations import Confirmations
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 
 async def test_batches_stored_by_one_sender_are_counted_before_the_next_sender() -> None:
@@ -16,7 +16,7 @@ async def test_batches_stored_by_one_sender_are_counted_before_the_next_sender()
     confirmations.stored(1, 10, 0.0)
     confirmations.send_soon(lambda: confirmations.stored(1, 10, 0.0))
     confirmations.send_soon(lambda: events.append("sent"))
-    await until(lambda: "sent" in events)
+    await eventually(lambda: "sent" in events)
 
     assert events == [2, 1, "sent"]
 
@@ -30,7 +30,7 @@ async def test_a_sender_that_raises_does_not_hold_up_the_others() -> None:
 
     confirmations.send_soon(lambda: 1 / 0)
     confirmations.send_soon(lambda: sent.append(True))
-    await until(lambda: sent)
+    await eventually(lambda: sent)
     loop.set_exception_handler(before)
 
     assert [type(one) for one in errors] == [ZeroDivisionError]

@@ -11,7 +11,8 @@ from broker.api.requests import Access, AccessMode
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, NotOwner, ProducerBusy, ProducerFenced
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
-from tests.broker.world import TOPIC, Node, Publisher, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, settle, world
+from tests.support.waiting import eventually
 
 EXCLUSIVE = Access(AccessMode.EXCLUSIVE)
 FENCING = Access(AccessMode.EXCLUSIVE_WITH_FENCING)
@@ -53,7 +54,7 @@ async def test_fencing_ends_the_others_at_once() -> None:
         told: list[str] = []
         shared = [await Publisher.open(node) for _ in range(2)]
         waiter = waiting_open(node, "w", told)
-        await until(lambda: bool(told))
+        await eventually(lambda: bool(told))
 
         winner = await Publisher.open(node, "f", access=FENCING)
 
@@ -75,9 +76,9 @@ async def test_who_waits_gets_its_turn_in_the_order_of_coming() -> None:
         told: list[str] = []
         first = await Publisher.open(node, access=EXCLUSIVE)
         waiters = [waiting_open(node, "second", told)]
-        await until(lambda: told == ["second"])
+        await eventually(lambda: told == ["second"])
         waiters.append(waiting_open(node, "third", told))
-        await until(lambda: told == ["second", "third"])
+        await eventually(lambda: told == ["second", "third"])
         topic = await node.topic()
         assert topic.publishing.admission.waiting == 2 and topic.in_use
 
@@ -105,7 +106,7 @@ async def test_giving_up_leaves_the_queue() -> None:
         told: list[str] = []
         first = await Publisher.open(node, access=EXCLUSIVE)
         gone, stays = waiting_open(node, "gone", told), waiting_open(node, "stays", told)
-        await until(lambda: len(told) == 2)
+        await eventually(lambda: len(told) == 2)
 
         gone.cancel()
         await asyncio.gather(gone, return_exceptions=True)
@@ -120,7 +121,7 @@ async def test_waiting_ends_with_the_topic() -> None:
         told: list[str] = []
         await Publisher.open(node, access=EXCLUSIVE)
         waiter = waiting_open(node, "w", told)
-        await until(lambda: bool(told))
+        await eventually(lambda: bool(told))
 
         await node.broker.registry.unload(await node.topic())
 

@@ -8,13 +8,14 @@ from magnetar.entry import Codec, encode_batch
 from magnetar.errors import MessageTooLarge
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import DeadLetterSource, dead_letters, dead_payloads
-from tests.broker.world import Publisher, until, world
+from tests.broker.world import Publisher, world
+from tests.support.waiting import eventually
 
 
 async def published(publisher, batch):
     expected = len(publisher.receipts) + 1
     publisher.session.publish(batch)
-    await until(lambda: len(publisher.receipts) == expected)
+    await eventually(lambda: len(publisher.receipts) == expected)
     return publisher.receipts[-1]
 
 
@@ -54,10 +55,12 @@ async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
         source = await DeadLetterSource.open(node)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11)
-        await until(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [bytes(1)]
-        await until(lambda: "skip the message" in source.topic.forward_queues.problems.get("s", ""))
+        await eventually(
+            lambda: "skip the message" in source.topic.forward_queues.problems.get("s", "")
+        )
 
 
 @pytest.mark.extended
@@ -74,7 +77,7 @@ async def test_a_message_without_space_for_more_properties_waits_alone():
         source = await DeadLetterSource.open(node)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11)
-        await until(lambda: source.subscription.backlog_messages == 1)
+        await eventually(lambda: source.subscription.backlog_messages == 1)
 
         assert await dead_payloads(node) == [b"good"]
-        await until(lambda: "properties" in source.topic.forward_queues.problems.get("s", ""))
+        await eventually(lambda: "properties" in source.topic.forward_queues.problems.get("s", ""))

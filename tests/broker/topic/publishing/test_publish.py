@@ -21,7 +21,8 @@ from magnetar.errors import (
     SequenceOverlap,
 )
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, settle, until, world
+from tests.broker.world import Node, Publisher, settle, world
+from tests.support.waiting import eventually
 
 
 async def stored(node: Node) -> list[tuple[int, int, list[bytes]]]:
@@ -42,7 +43,7 @@ async def test_receipts_come_in_order_with_growing_ids() -> None:
 
         for number in range(5):
             publisher.session.publish(publisher.batch(b"a%d" % number, b"b%d" % number))
-        await until(lambda: len(publisher.receipts) == 5)
+        await eventually(lambda: len(publisher.receipts) == 5)
 
         assert [one.first_sequence_id for one in publisher.receipts] == [0, 2, 4, 6, 8]
         ids = [(one.ledger_id, one.entry_id) for one in publisher.receipts]
@@ -72,7 +73,7 @@ async def test_receipts_of_one_turn_go_out_together() -> None:
         await settle()
         for name in ("k1", "k2", "k3"):
             made.ground.bookies[name].release()
-        await until(lambda: sum(calls) == 10)
+        await eventually(lambda: sum(calls) == 10)
 
         assert len(calls) <= 2
 
@@ -121,7 +122,7 @@ async def test_a_refused_batch_sent_again_is_not_called_stored() -> None:
         await publisher.publish(b"0")
         publisher.session.publish(publisher.batch(bytes(2_000)))
         publisher.session.publish(publisher.batch(b"2"))
-        await until(lambda: len(publisher.receipts) == 3)
+        await eventually(lambda: len(publisher.receipts) == 3)
         assert isinstance(publisher.receipts[1].error, MessageTooLarge)
         epoch = publisher.session.producer_epoch
         await made.kill(node)
@@ -130,7 +131,7 @@ async def test_a_refused_batch_sent_again_is_not_called_stored() -> None:
         again = await Publisher.open(successor, "p", epoch)
         again.session.publish(again.batch(bytes(2_000), first=1))
         again.session.publish(again.batch(b"2", first=2))
-        await until(lambda: len(again.receipts) == 2)
+        await eventually(lambda: len(again.receipts) == 2)
 
         assert isinstance(again.receipts[0].error, InvalidArgument)
         assert again.receipts[1].entry_id == 1
@@ -148,7 +149,7 @@ async def test_a_resend_gets_the_id_it_got_first() -> None:
         again = await Publisher.open(successor, "p", publisher.session.producer_epoch)
         for number in range(3):
             again.session.publish(again.batch(b"%d" % number, first=number))
-        await until(lambda: len(again.receipts) == 3)
+        await eventually(lambda: len(again.receipts) == 3)
 
         assert again.receipts == receipts
         assert len(await stored(successor)) == 3
@@ -168,7 +169,7 @@ async def test_a_resend_of_what_is_in_flight_waits_for_it() -> None:
 
         for name in ("k1", "k2", "k3"):
             made.ground.bookies[name].release()
-        await until(lambda: len(publisher.receipts) == 3)
+        await eventually(lambda: len(publisher.receipts) == 3)
 
         assert publisher.receipts[1] == publisher.receipts[2]
 
@@ -313,13 +314,13 @@ async def test_a_generated_name_outlives_a_reconnection_that_was_interrupted() -
         for one in ("k1", "k2", "k3"):
             made.ground.bookies[one].release()
         topic = await node.topic()
-        await until(lambda: not topic.state.sources.get(name).in_flight)
+        await eventually(lambda: not topic.state.sources.get(name).in_flight)
         node.clock.wall_offset_ms = 61_000
         await topic.maintain()
 
         again = await Publisher.open(node, name, epoch)
         again.session.publish(batch)
-        await until(lambda: again.receipts)
+        await eventually(lambda: again.receipts)
 
         assert [payloads for _, _, payloads in await stored(node)] == [[b"0"], [b"1"]]
 
@@ -371,7 +372,7 @@ async def test_a_fenced_owner_notifies_its_producers_that_the_outcome_is_unknown
         await new.take()
 
         publisher.session.publish(publisher.batch(b"2"))
-        await until(lambda: bool(publisher.ended))
+        await eventually(lambda: bool(publisher.ended))
 
         assert isinstance(publisher.ended[0], ConnectionFailed)
         assert len(publisher.receipts) == 1
@@ -423,7 +424,7 @@ async def test_a_batch_is_counted_before_its_receipt_is_sent(flushes: bool) -> N
             topic.messages_stored = session.flush
 
         session.publish(publisher.batch(b"a", b"b"))
-        await until(lambda: counted)
+        await eventually(lambda: counted)
 
         assert counted == [2]
         assert sum(topic.meters.publish_seconds.counts) == sum(topic.meters.batch_bytes.counts) == 1

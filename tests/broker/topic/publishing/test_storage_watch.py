@@ -8,7 +8,8 @@ import pytest
 
 from broker.topic.publishing import storage_watch
 from ledger.wire import Status
-from tests.broker.world import Publisher, until, world
+from tests.broker.world import Publisher, world
+from tests.support.waiting import eventually
 
 
 async def test_producers_hear_which_bookies_are_missing_and_go_on_when_they_are_back(
@@ -25,7 +26,7 @@ async def test_producers_hear_which_bookies_are_missing_and_go_on_when_they_are_
             await made.ground.register(name, incarnation="full", read_only=True)
 
         publisher.session.publish(publisher.batch(b"waits"))
-        await until(lambda: bool(told))
+        await eventually(lambda: bool(told))
         assert "needs 2 bookies" in told[0] or "ack quorum is 2" in told[0]
         assert "bookie k1 is read-only" in told[0] and "bookie k2 is read-only" in told[0]
         assert "messages wait to be stored" in caplog.text
@@ -33,8 +34,8 @@ async def test_producers_hear_which_bookies_are_missing_and_go_on_when_they_are_
         for name in ("k1", "k2"):
             made.ground.bookies[name].add_status = None
             await made.ground.register(name, incarnation="free")
-        await until(lambda: len(publisher.receipts) == 2)
-        await until(lambda: "messages are stored again" in caplog.text)
+        await eventually(lambda: len(publisher.receipts) == 2)
+        await eventually(lambda: "messages are stored again" in caplog.text)
         assert len(told) <= 3, "once for each reason"
 
 

@@ -6,7 +6,8 @@ import pytest
 
 from tests.broker.dead_lettering import dead_letters
 from tests.broker.puller import Puller, filled, numbered
-from tests.broker.world import until, world
+from tests.broker.world import world
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("batch", [1, 5])
@@ -21,7 +22,7 @@ async def test_who_ends_over_one_message_of_a_pull_buries_no_other(batch: int) -
                 done.update(pulled)
                 await puller.acknowledge()
             await puller.time_passes(31)
-        await until(lambda: bool(made.forwarder.batches))
+        await eventually(lambda: bool(made.forwarder.batches))
         while pulled := await puller.pull():
             done.update(pulled)
             await puller.acknowledge()

@@ -20,7 +20,8 @@ from magnetar.entry import Codec, encode_batch
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotOwner, SubscriptionNotFound
 from tests.broker.dead_lettering import dead_letters
 from tests.broker.puller import Puller, filled, numbered
-from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 
 async def backlog(node: Node) -> int:
@@ -104,7 +105,7 @@ async def test_the_bound_in_bytes_holds_for_compressed_messages_and_the_rest_of_
         publisher = await Publisher.open(node, "p")
         large = [random.Random(number).randbytes(500).hex().encode() for number in range(8)]
         publisher.session.publish(encode_batch("p", 0, large, publish_time_ms=1, codec=Codec.ZSTD))
-        await until(lambda: len(publisher.receipts) == 1)
+        await eventually(lambda: len(publisher.receipts) == 1)
         publisher.next_sequence_id = 8
         await publisher.publish(*large)
         puller = Puller(node)
@@ -227,7 +228,7 @@ async def test_a_call_that_is_given_up_loses_nothing_and_counts_nothing() -> Non
         await settle()
 
         receipt = publisher.session.publish(publisher.batch(b"a"))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         waiting.cancel()  # as the message arrives, or just before
         await asyncio.gather(waiting, return_exceptions=True)
 
@@ -357,7 +358,7 @@ async def test_a_puller_with_a_filter_gets_only_what_it_wants() -> None:
         publisher.session.publish(
             publisher.batch(b"0", b"1", b"2", b"3", tags=["a", "b", "a", "a"])
         )
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         puller = Puller(node, tags="a")
 
         assert await puller.pull(2) == numbered(0, 2)
@@ -376,7 +377,7 @@ async def test_the_end_of_the_topic_is_reported_to_waiting_calls() -> None:
         topic = await node.topic()
         puller = Puller(node)
         waiting = asyncio.ensure_future(puller.pull(1, wait_s=30))
-        await until(lambda: len(topic.pulls) == 1)
+        await eventually(lambda: len(topic.pulls) == 1)
 
         topic.abandon()
 
@@ -425,7 +426,7 @@ async def test_keys_are_pulled_in_order_by_pullers_that_share_them() -> None:
                 *numbered(*range(12)), partition_keys=[f"k{number % 3}" for number in range(12)]
             )
         )
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
         pullers = [Puller(node, name, SubscriptionKind.KEY_SHARED) for name in ("a", "b")]
 
         order: list[int] = []
@@ -461,7 +462,7 @@ async def test_what_leases_end_for_too_often_becomes_a_dead_letter() -> None:
         for _ in range(2):
             assert await puller.pull(1, wait_s=5) == numbered(0)
             await puller.time_passes(31)
-        await until(lambda: bool(made.forwarder.batches))
+        await eventually(lambda: bool(made.forwarder.batches))
 
         assert await puller.pull(2) == numbered(1)
         [(view, index)] = await dead_letters(node)

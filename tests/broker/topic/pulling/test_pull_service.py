@@ -16,7 +16,8 @@ from magnetar.receiving import pull_log
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.served import channel_to, served
-from tests.broker.world import TOPIC, settle, until, world
+from tests.broker.world import TOPIC, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
 
@@ -63,7 +64,7 @@ async def test_a_pull_waits_and_is_bounded() -> None:
         puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
         waiting = asyncio.ensure_future(puller.pull(10, wait_millis=30_000))
         topic = await broker.node.topic()
-        await until(lambda: topic.pulls.calls == 1)
+        await eventually(lambda: topic.pulls.calls == 1)
         await send(client, b"a")
         assert contents(await waiting) == [b"a"]
 
@@ -133,7 +134,7 @@ async def test_pulling_and_settling_go_on_at_the_next_owner() -> None:
             message, _ = await puller.pull(2)
             await made.kill(first.node)
             await first.server.stop(None)
-            await until(lambda: len(second.node.broker.directory.all()) == 1)
+            await eventually(lambda: len(second.node.broker.directory.all()) == 1)
 
             await puller.acknowledge(message)
             assert contents(await puller.pull(2, wait_millis=5_000)) == [b"b"]
@@ -193,11 +194,11 @@ async def test_a_client_that_gives_up_its_call_loses_nothing() -> None:
         puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
         topic = await broker.node.topic()
         waiting = asyncio.ensure_future(puller.pull(10, wait_millis=30_000))
-        await until(lambda: topic.pulls.calls == 1)
+        await eventually(lambda: topic.pulls.calls == 1)
 
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
-        await until(lambda: topic.pulls.calls == 0)
+        await eventually(lambda: topic.pulls.calls == 0)
         await send(client, b"a")
         await settle()
 
@@ -219,7 +220,7 @@ async def test_all_partitions_are_pulled_in_turn_and_waited_for() -> None:
 
         waiting = asyncio.ensure_future(puller.pull(10, wait_millis=30_000))
         topic = await broker.node.topic(f"{TOPIC.rpartition('/')[0]}/parted-partition-2")
-        await until(lambda: topic.pulls.calls == 1)
+        await eventually(lambda: topic.pulls.calls == 1)
         await send(client, b"late", topic="parted-partition-2")
         assert contents(await waiting) == [b"late"]
 
@@ -264,13 +265,15 @@ async def test_closing_ends_a_pull_that_waits(partitions: int) -> None:
         puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
         waiting = asyncio.ensure_future(puller.pull(wait_millis=30_000))
         registry = broker.node.broker.registry
-        await until(lambda: sum(one.pulls.calls for one in registry.all()) == max(partitions, 1))
+        await eventually(
+            lambda: sum(one.pulls.calls for one in registry.all()) == max(partitions, 1)
+        )
 
         await puller.close()
 
         with pytest.raises(AlreadyClosed):
             await waiting
-        await until(lambda: not any(one.pulls.calls for one in registry.all()))
+        await eventually(lambda: not any(one.pulls.calls for one in registry.all()))
         await send(client, b"a")
         async with await client.create_puller("orders", "s") as other:
             [message] = await other.pull(wait_millis=5_000)

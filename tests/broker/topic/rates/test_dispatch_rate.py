@@ -8,7 +8,8 @@ import pytest
 
 from magnetar import ConsumerType, InitialPosition, MessageId
 from tests.broker.topic.rates.conftest import WAIT_S, Limited
-from tests.broker.world import TOPIC, Publisher, Subscriber, settle, until
+from tests.broker.world import TOPIC, Publisher, Subscriber, settle
+from tests.support.waiting import eventually
 
 MESSAGES = [b"%d" % number for number in range(200)]
 
@@ -30,7 +31,7 @@ def delivered(limited: Limited) -> int:
 
 async def expect_100_per_second(limited: Limited, topic: str, who: str) -> None:
     for count in (100, 150):
-        await until(lambda count=count: delivered(limited) >= count)
+        await eventually(lambda count=count: delivered(limited) >= count)
         assert (await limited.blocked(topic, "dispatch_rate")).endswith(f"slowed down: {who}")
         assert delivered(limited) == count
         limited.now_s += 0.5
@@ -129,7 +130,7 @@ async def test_subscriptions_take_turns_at_the_rate_of_the_topic(limited: Limite
     await (await Publisher.open(limited.node)).publish(*MESSAGES)
 
     for step in range(7):
-        await until(lambda step=step: delivered(limited) == 64 + 8 * step)
+        await eventually(lambda step=step: delivered(limited) == 64 + 8 * step)
         limited.now_s += 1 / 8
 
     assert [len(one.payloads) for one in subscribers] == [64 + 16, 16, 16]

@@ -18,7 +18,8 @@ from magnetar.sending.producer_core import ProducerCore
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.machine import machine
 from tests.broker.topic.rates.conftest import Limited
-from tests.broker.world import TOPIC, Publisher, TestClock, settle, until
+from tests.broker.world import TOPIC, Publisher, TestClock, settle
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize(
@@ -35,7 +36,7 @@ async def test_messages_are_stored_at_the_rate(
     tickets = await producer.send_many([b"m"] * 250, deliver_after=delay_s)
 
     for stored in (100, 150, 200):
-        await until(lambda stored=stored: producer.acknowledged_messages >= stored)
+        await eventually(lambda stored=stored: producer.acknowledged_messages >= stored)
         assert await limited.blocked(topic, "publish_rate") == (
             "publishing is limited to 100 messages per second (policy publish_rate_messages);"
             " slowed down: eager"
@@ -53,7 +54,7 @@ async def test_each_partition_has_the_rate(limited: Limited) -> None:
         producer = await limited.client.create_producer(f"t-partition-{number}")
         await producer.send_many([b"m"] * 150)
 
-    await until(lambda: limited.node.broker.parts.counters.published_messages >= 200)
+    await eventually(lambda: limited.node.broker.parts.counters.published_messages >= 200)
     assert "t-partition-0: publishing is limited" in await limited.blocked("t", "publish_rate")
     assert limited.node.broker.parts.counters.published_messages == 200
 
@@ -124,7 +125,7 @@ async def test_producers_of_a_topic_take_turns(limited: Limited) -> None:
 
     limited.now_s += 2 / 64
 
-    await until(lambda: bool(modest.receipts))
+    await eventually(lambda: bool(modest.receipts))
     assert len(eager.receipts) == 65
 
 
@@ -138,7 +139,7 @@ async def test_a_producer_that_leaves_takes_its_debt_with_it(limited: Limited) -
 
     eager.session.close()
 
-    await until(lambda: bool(modest.receipts))
+    await eventually(lambda: bool(modest.receipts))
     assert limited.node.broker.parts.counters.published_messages == 1
 
 
@@ -149,13 +150,13 @@ async def test_a_producer_is_notified_when_it_is_throttled_and_when_no_longer(
     await limited.limit(publish_rate_messages=100)
     producer = await limited.client.create_producer("t")
     tickets = await producer.send_many([b"m"] * 101)
-    await until(lambda: producer._core.seconds_to_expiry() == float("inf"))
+    await eventually(lambda: producer._core.seconds_to_expiry() == float("inf"))
 
     limited.client_clock.ahead_s += 3_600
     limited.now_s += 1
 
     assert len(await tickets) == 101
-    await until(lambda: producer._core._throttled_until_s < float("inf"))
+    await eventually(lambda: producer._core._throttled_until_s < float("inf"))
     assert not (await limited.client.admin.topics.stats("t")).blocked
 
 

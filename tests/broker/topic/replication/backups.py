@@ -12,8 +12,8 @@ from magnetar.runtime.clock import SystemClock
 from metadata.restorations import Restorations
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, Cluster
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 

@@ -19,7 +19,7 @@ from metadata.levels import LEVEL
 from tenants.policies import PolicyValue
 from tenants.shared_settings import SharedSettings
 from tests.broker.machine import Machine, machine
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000

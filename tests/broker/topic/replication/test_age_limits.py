@@ -5,7 +5,7 @@ import pytest
 from broker.topic.retention.expiry_timer import ExpiryTimer
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.broker.topic.replication.test_subscriptions import subscribe
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 
 @pytest.mark.parametrize("policy", ["message_ttl_ms", "backlog_quota_age_ms"])
@@ -16,7 +16,7 @@ async def test_under_an_age_limit_a_copy_counts_from_its_arrival(policy):
         await east.cut_off(west)
         await east.publish("late")
         stored_ms = (await east.topic()).log.append_time_ms
-        await until(lambda: west.node.broker.clock.wall_ms() > stored_ms)
+        await eventually(lambda: west.node.broker.clock.wall_ms() > stored_ms)
 
         await east.reconnect(west)
         await east.drained()

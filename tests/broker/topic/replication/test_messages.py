@@ -10,8 +10,8 @@ from broker.topic.replication.sender import until_tick_s
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.runtime.clock import SystemClock
 from metadata.levels import REPLICATION
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, WAIT_MS, Cluster, clusters
+from tests.support.waiting import eventually
 
 
 async def complete_until_ms(cluster: Cluster, origin: str) -> int:

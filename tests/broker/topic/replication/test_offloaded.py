@@ -9,9 +9,9 @@ import pytest
 
 from magnetar import ConsumerType
 from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 TEXTS = [str(number) * 200 for number in range(5)]

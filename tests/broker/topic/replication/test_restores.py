@@ -6,9 +6,9 @@ import pytest
 
 from magnetar import InitialPosition
 from metadata.levels import REPLICATION
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.backups import Restorable, introduce, settle, two_sites
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS
+from tests.support.waiting import eventually
 
 
 async def publish_delayed(site, text: str) -> None:

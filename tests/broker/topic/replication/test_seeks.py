@@ -5,7 +5,7 @@ import pytest
 from magnetar import InitialPosition
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
 from tests.broker.topic.replication.test_subscriptions import receive, subscribe
-from tests.broker.world import until
+from tests.support.waiting import eventually
 
 
 async def consume(cluster, count, leave=""):
@@ -91,7 +91,7 @@ async def test_a_time_selects_the_same_messages_in_a_cluster_that_got_them_later
         await east.publish("old")
         topic = await east.topic()
         checkpoint_ms = topic.log.append_time_ms + 1
-        await until(lambda: east.node.broker.clock.wall_ms() >= checkpoint_ms)
+        await eventually(lambda: east.node.broker.clock.wall_ms() >= checkpoint_ms)
         await east.publish("new")
         await east.reconnect(west)
         await east.drained()

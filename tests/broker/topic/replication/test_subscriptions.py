@@ -15,8 +15,8 @@ from broker.topic.meters import Meters
 from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.cli.admin.topic_report import report
 from magnetar.errors import TopicNotFound
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
+from tests.support.waiting import eventually
 
 
 def metrics_of(topic) -> dict:

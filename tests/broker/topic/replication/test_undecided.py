@@ -13,10 +13,10 @@ from broker.features.transactions.participant import Participant
 from magnetar import Client
 from magnetar.runtime.clock import SystemClock
 from metadata.ledgers import LedgerRepository
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.backups import settle, two_sites
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC
 from tests.broker.topic.replication.test_restores import publish_delayed
+from tests.support.waiting import eventually
 
 
 async def until_backlog(site, *texts: str) -> None:

@@ -17,10 +17,11 @@ from magnetar.runtime.clock import SystemClock
 from metadata.cached import CachedStore
 from metadata.levels import LEVEL
 from serverlib.runtime.tls import TlsSettings
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
 from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
 from tests.broker.topic.replication.test_seeks import consume
 from tests.broker.topic.replication.test_subscriptions import subscribe
+from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
 

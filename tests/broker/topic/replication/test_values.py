@@ -15,7 +15,6 @@ from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed
 from metadata.layouts import Layout
 from metadata.levels import REPLICATED_VALUES
-from tests.broker.peers.sites import eventually
 from tests.broker.topic.replication.backups import (
     NAMESPACE,
     Restorable,
@@ -25,6 +24,7 @@ from tests.broker.topic.replication.backups import (
 )
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, WAIT_MS
 from tests.client.entry.pulsar_batches import batch, foreign, single
+from tests.support.waiting import eventually
 
 SHORT = {"retention_minutes": 0, "max_ledger_entries": 1, "tombstone_retention_ms": 0}
 PRICES = "persistent://public/default/prices"

@@ -11,7 +11,8 @@ from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.errors import BacklogQuotaExceeded
 from tenants.policies import BacklogQuotaPolicy, TopicPolicies
-from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 ENTRY_BYTES = 1_120  # an entry of a thousand bytes of payload, about
@@ -35,7 +36,7 @@ async def offer(publisher: Publisher, *, first: int | None = None) -> BaseExcept
     """One batch, and how it is answered."""
     before = len(publisher.receipts)
     publisher.session.publish(publisher.batch(PAYLOAD, first=first))
-    await until(lambda: len(publisher.receipts) > before)
+    await eventually(lambda: len(publisher.receipts) > before)
     return publisher.receipts[-1].error
 
 
@@ -106,7 +107,7 @@ async def test_a_rejected_batch_leaves_no_trace_and_can_be_sent_again() -> None:
         await subscriber.receive(stored)
         await acknowledge_all(subscriber)
         topic = await node.topic()
-        await until(lambda: topic.quota.refusal() is None)
+        await eventually(lambda: topic.quota.refusal() is None)
 
         assert await offer(publisher, first=refused) is None
 
@@ -169,7 +170,7 @@ async def test_the_oldest_messages_are_evicted_and_counted() -> None:
         for number in range(30):
             await publisher.publish(b"%03d" % number + PAYLOAD)
         topic = await node.topic()
-        await until(lambda: topic.quota.status().problem is None)
+        await eventually(lambda: topic.quota.status().problem is None)
 
         status = topic.quota.status()
         assert status.size_bytes <= EVICTING.backlog_quota_bytes
@@ -188,7 +189,7 @@ async def test_evicted_messages_give_their_space_back() -> None:
         for _ in range(30):
             await publisher.publish(PAYLOAD)
         topic = await node.topic()
-        await until(lambda: topic.quota.status().problem is None)
+        await eventually(lambda: topic.quota.status().problem is None)
 
         await topic.maintain()
 
@@ -203,12 +204,12 @@ async def test_a_topic_without_subscriptions_is_bound_by_its_quota_too() -> None
         for _ in range(30):
             await publisher.publish(PAYLOAD)
         topic = await node.topic()
-        await until(lambda: topic.quota.status().problem is None)
+        await eventually(lambda: topic.quota.status().problem is None)
         await topic.maintain()
         assert topic.log.managed.size_bytes <= 8 * ENTRY_BYTES
 
         subscriber = await Subscriber.open(node, initial_position=EARLIEST)
-        await until(lambda: len(subscriber.payloads) >= 4)
+        await eventually(lambda: len(subscriber.payloads) >= 4)
 
 
 async def test_a_topic_kept_by_its_retention_has_no_backlog_without_subscriptions() -> None:
@@ -259,7 +260,7 @@ async def test_messages_above_the_age_are_evicted() -> None:
         topic = await node.topic()
 
         await topic.maintain()
-        await until(lambda: topic.quota.evicted.get("s", 0) == 7)  # of seconds 0 to 60
+        await eventually(lambda: topic.quota.evicted.get("s", 0) == 7)  # of seconds 0 to 60
 
         subscriber.session.add_permits(10)
         assert await subscriber.receive(3) == [b"70", b"80", b"90"]
@@ -351,7 +352,7 @@ async def test_what_was_too_old_for_a_quota_that_is_gone_is_not_evicted() -> Non
         topic.follow(
             EVICTING.overlay({"backlog_quota_bytes": 10 * ENTRY_BYTES}), topic.log.managed.policy
         )
-        await until(lambda: not topic.quota.holds)
+        await eventually(lambda: not topic.quota.holds)
         await settle()
 
         assert topic.state.subscriptions["s"].backlog_messages == 1
@@ -402,9 +403,9 @@ async def test_a_consumer_that_is_too_slow_does_not_let_producers_go_on() -> Non
         topic.release_producers = release  # type: ignore[method-assign]
         await subscriber.receive(3)
         await subscriber.acknowledge(position_of(subscriber.deliveries[0]))
-        await until(lambda: topic.quota.status().oldest_ms > first_ms)
+        await eventually(lambda: topic.quota.status().oldest_ms > first_ms)
         assert publisher.session.congested and not released
 
         await subscriber.acknowledge(position_of(subscriber.deliveries[1]))
-        await until(lambda: released > 0)
+        await eventually(lambda: released > 0)
         assert not publisher.session.congested

@@ -26,8 +26,9 @@ from tests.broker.offloading import (
     tiers,
     with_store,
 )
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 KEPT = TopicPolicies()
 FLOOR = ENTRIES + 5
@@ -143,7 +144,7 @@ async def test_the_quota_by_age_evicts_whole_ledgers_during_an_outage(made, outa
     topic = await node.topic()
     topic.policies = replace(KEPT, backlog_quota_age_ms=5_500, backlog_quota_policy=evicting)
     await topic.maintain()
-    await until(lambda: topic.subscription_named("s").cursor.floor == 2 * ENTRIES)
+    await eventually(lambda: topic.subscription_named("s").cursor.floor == 2 * ENTRIES)
 
 
 async def test_a_backlog_is_cleared_during_an_outage(made, outage):
@@ -167,12 +168,12 @@ async def test_a_seek_takes_two_requests_and_a_drain_one_per_block(made):
     store.counters.read_bytes = 0
     while after.entry_id < ENTRIES - 1:
         after = (await log.read(after, 100, 1 << 20))[-1].position
-        await until(lambda: not store.cache._loads)
+        await eventually(lambda: not store.cache._loads)
     assert after.ledger_id == first.ledger_id
     made.object_store.down = True
     after = (await log.read(after, 100, 1 << 20))[-1].position  # it was read ahead
     assert after.ledger_id == second.ledger_id
-    await until(lambda: not store.cache._loads)
+    await eventually(lambda: not store.cache._loads)
     made.object_store.down = False
     while found := await log.read(after, 100, 1 << 20):
         after = found[-1].position
@@ -198,7 +199,7 @@ async def test_a_negative_acknowledgement_outlasts_an_outage(made):
     node, subscriber, positions = await untracked(made)
     made.object_store.down = True
     subscriber.session.negative([positions[3]])
-    await until(lambda: node.broker.parts.offloading.store.counters.read_errors)
+    await eventually(lambda: node.broker.parts.offloading.store.counters.read_errors)
     await settle()
 
     made.object_store.down = False

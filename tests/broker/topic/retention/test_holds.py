@@ -17,12 +17,11 @@ from magnetar.errors import ResourceInUse
 from metadata.unloaded_state import decode_unloaded, encode_unloaded
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import get
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka.conftest import KAFKA, quick_mirror
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.mqtt import raw as mqtt
-from tests.ledger.cluster import until
+from tests.support.waiting import eventually
 
 __all__ = ["made", "quick_mirror"]
 
@@ -99,7 +98,7 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
     await topic.maintain()
     await topic.write_checkpoint()
 
-    await until(lambda: not topic.owed.is_running)
+    await eventually(lambda: not topic.owed.is_running)
     use = "owed" if kind.is_sparse else "messages"
     ledger = next(x for x in (await sdk.admin.topics.why_space(TOPIC)).ledgers if x.use == use)
     assert [one.reason for one in ledger.held_by] == [kind.reason]
@@ -126,7 +125,7 @@ async def test_every_reader_of_the_list_knows_the_hold(kind, node, sdk, monkeypa
 async def test_the_lag_of_a_dead_group_outlasts_an_unload(node, sdk, monkeypatch):
     await held_by(GROUP, node, sdk, monkeypatch)
     await sdk.admin.topics.unload(TOPIC)
-    await until(lambda: [*node.broker.inventory.unloaded()])
+    await eventually(lambda: [*node.broker.inventory.unloaded()])
     monkeypatch.setattr("broker.service.doctor.hold_rules.LAGGING_S", 0)
 
     async def codes():

@@ -15,8 +15,9 @@ from serverlib.runtime.folder_store import FolderStore
 from serverlib.runtime.object_store import ObjectStoreError, put_bytes
 from tenants.policies import TopicPolicies
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers, with_store
-from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, until, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, world
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 HOUR_MS = 3_600_000
@@ -105,7 +106,7 @@ async def test_a_request_survives_its_broker(made):
     made.object_store.responding.set()
 
     topic = await (await with_store(made, TopicPolicies(), "b2")).topic()
-    await until(lambda: not topic.log.managed.record.offload_below)
+    await eventually(lambda: not topic.log.managed.record.offload_below)
     assert tiers(topic) == ["both"] * 4
 
 
@@ -127,12 +128,12 @@ async def test_an_upload_that_is_stored_wrongly_is_repeated(made, damage):
     store, topic = made.object_store, await filled(node)
     store.on_put = lambda key, data: damage(data) if "ledgers" in key else data
     await topic.maintain()
-    await until(lambda: "wrong bytes" in topic.offloader.last_error)
+    await eventually(lambda: "wrong bytes" in topic.offloader.last_error)
     assert tiers(topic) == ["bookies"] * 3
 
     store.on_put = lambda key, data: data
     assert tiers(await offloaded(topic)) == ["store"] * 3
-    await until(lambda: len(store.ledgers) == 3)
+    await eventually(lambda: len(store.ledgers) == 3)
     assert not topic.offloader.last_error
     await read_all(node)
 
@@ -148,7 +149,7 @@ async def test_an_object_that_is_damaged_or_deleted_during_the_lag_is_uploaded_a
     assert tiers(await offloaded(topic)) == ["both", "both", "store"]
     node.clock.wall_offset_ms += HOUR_MS
     assert tiers(await offloaded(topic)) == ["store"] * 3
-    await until(lambda: {first, second, third} & {*store.ledgers} == {third})
+    await eventually(lambda: {first, second, third} & {*store.ledgers} == {third})
     await read_all(node)
 
 
@@ -161,7 +162,7 @@ async def test_a_broker_with_another_store_offloads_nothing(made):
     topic = await node.topic()
     await topic.maintain()
 
-    await until(lambda: "same bucket or shared folder" in topic.offloader.last_error)
+    await eventually(lambda: "same bucket or shared folder" in topic.offloader.last_error)
     assert (tiers(topic), made.object_store.objects) == (["both"] * 3, {})
 
 
@@ -256,11 +257,11 @@ async def test_retention_and_deletion_leave_only_the_marker(made):
     await topic.maintain()
     assert len(tiers(topic)) == 2
     store.down = False
-    await until(lambda: len(store.ledgers) == 2)
+    await eventually(lambda: len(store.ledgers) == 2)
 
     await topic.mark_deleted()
     await node.broker.parts.deletion.complete(TOPIC, topic.log.managed.owner)
-    await until(lambda: len(store.objects) == 1)
+    await eventually(lambda: len(store.objects) == 1)
     assert "marker" in next(iter(store.objects))
 
 

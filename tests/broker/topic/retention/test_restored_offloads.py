@@ -27,8 +27,9 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 from tenants.policies import TopicPolicies
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers, with_store
 from tests.broker.restoring import administration, backup_of, collect_garbage, payloads, restore
-from tests.broker.world import TOPIC, Publisher, until, world
+from tests.broker.world import TOPIC, Publisher, world
 from tests.memory_objects import flipped
+from tests.support.waiting import eventually
 
 OFF = TopicPolicies()
 HOUR_MS = 3_600_000
@@ -397,7 +398,7 @@ async def test_a_broker_searches_the_store_when_it_starts(made, monkeypatch):
     await restore(made, await offloaded_after_backup(made))
     monkeypatch.undo()
     registry = (await with_store(made, OFF)).broker.registry
-    await until(lambda: registry.get(TOPIC) and tiers(registry.get(TOPIC)) == ["store"] * 3)
+    await eventually(lambda: registry.get(TOPIC) and tiers(registry.get(TOPIC)) == ["store"] * 3)
 
 
 async def test_a_search_outlives_a_reader_that_does_not_wait(made, monkeypatch):
@@ -408,7 +409,7 @@ async def test_a_search_outlives_a_reader_that_does_not_wait(made, monkeypatch):
     with short_wait(), pytest.raises(StoreUnavailable):
         await topic.log.managed.read(topic.log.managed.first_position, 1, 1)
     made.object_store.responding.set()
-    await until(lambda: tiers(topic)[0] == "store")
+    await eventually(lambda: tiers(topic)[0] == "store")
 
 
 async def test_an_unrecorded_marker_stays_as_long_as_objects_are_unclaimed(made):

@@ -8,7 +8,8 @@ from broker.api.requests import InitialPosition
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
 from tests.broker.prepared_topics import three_ledgers
-from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, World, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -33,7 +34,7 @@ async def test_consumed_ledgers_go_and_others_stay() -> None:
         await slow.acknowledge(position_of(slow.deliveries[2]))
         topic = await node.topic()
         await topic.maintain()
-        await until(lambda: not topic.state.checkpoint_is_due)
+        await eventually(lambda: not topic.state.checkpoint_is_due)
 
         assert await kept(node) == 2
         await slow.acknowledge(position_of(slow.deliveries[1]))

@@ -10,12 +10,12 @@ from ledger.managed_log import ManagedLog
 from ledger.position import BEFORE_FIRST
 from magnetar import ConsumerType, InitialPosition, MessageId
 from tests.broker.offloading import OFFLOAD_LIMITS, filled, moved_to_store, with_store
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.pulsar import test_chunks as chunks
 from tests.broker.topic.compaction.compacted import rest_of
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
 from tests.broker.world import NO_POLICIES, world
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 VALUES = [b"a0", b"b0", b"a1", b"b1", chunks.B, b"committed", b"urgent", b"a2"]
 

@@ -11,6 +11,7 @@ from magnetar.errors import BacklogQuotaExceeded, TopicNotFound, TopicTerminated
 from tenants.policies import BacklogQuotaPolicy, TopicPolicies
 from tests.broker.served import Served, served
 from tests.broker.world import TOPIC, settle, world
+from tests.support.waiting import eventually
 
 PAYLOAD = b"x" * 1_000
 SMALL = TopicPolicies(backlog_quota_bytes=5_000)
@@ -30,8 +31,7 @@ async def test_sends_wait_while_the_backlog_is_too_large_and_go_on_by_themselves
         tickets = []
         for _ in range(10):
             tickets.append(producer.send(PAYLOAD))
-            while not tickets[-1].done() and not topic.publish_gate.holds:
-                await asyncio.sleep(0.005)
+            await eventually(lambda: tickets[-1].done() or topic.publish_gate.holds)
         assert not tickets[-1].done()
 
         for _ in range(10):
@@ -70,8 +70,7 @@ async def test_a_refused_send_says_why_and_can_be_repeated() -> None:
         stored = topic.log.end_ordinal
         for _ in range(stored):
             await consumer.acknowledge(await consumer.receive())
-        while topic.quota.refusal() is not None:
-            await asyncio.sleep(0.01)
+        await eventually(lambda: topic.quota.refusal() is None)
 
         await producer.send(b"again")
 

@@ -10,7 +10,7 @@ from magnetar.cli.app import app
 from magnetar.cli.messaging import load
 from magnetar.errors import ResourceExists
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
+from tests.support.waiting import eventually
 
 
 @pytest.fixture

@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from broker.api.requests import Receipt
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
-from tests.broker.world import Node, Publisher, World, until
+from tests.broker.world import Node, Publisher, World
+from tests.support.waiting import eventually
 
 HOUR_MS = 3_600_000
 
@@ -48,7 +49,7 @@ async def stored(node: Node) -> list[Stored]:
 
 async def until_stored(node: Node, count: int) -> list[Stored]:
     topic = await node.topic()
-    await until(lambda: topic.log.end_ordinal >= count)
+    await eventually(lambda: topic.log.end_ordinal >= count)
     return await stored(node)
 
 
@@ -58,7 +59,7 @@ async def schedule(
     """Publish one batch of (payload, due time) pairs, and wait for its receipt."""
     expected = len(publisher.receipts) + publisher.session.outstanding + 1
     publisher.session.publish(delayed(publisher, *messages, first=first))
-    await until(lambda: len(publisher.receipts) >= expected)
+    await eventually(lambda: len(publisher.receipts) >= expected)
     return publisher.receipts[-1]
 
 

@@ -17,7 +17,8 @@ from tests.broker.topic.schedule.scheduled import (
     takeover,
     until_stored,
 )
-from tests.broker.world import Node, Publisher, settle, until, world
+from tests.broker.world import Node, Publisher, settle, world
+from tests.support.waiting import eventually
 
 BOOKIES = ("k1", "k2", "k3")
 
@@ -25,7 +26,7 @@ BOOKIES = ("k1", "k2", "k3")
 async def flushed(topic: Topic) -> None:
     """What waits in memory is in a run."""
     topic.schedule.reduce()
-    await until(lambda: not topic.schedule.is_reducing)
+    await eventually(lambda: not topic.schedule.is_reducing)
 
 
 async def one_run(node: Node, publisher: Publisher, count: int) -> list[SchedulePlace]:
@@ -41,7 +42,7 @@ async def maintained(topic: Topic) -> TopicRecord:
     for _ in range(4):
         await topic.write_checkpoint()
         await topic.maintain()
-        await until(lambda: not topic.schedule.is_reducing)
+        await eventually(lambda: not topic.schedule.is_reducing)
     return topic.log.managed.record
 
 
@@ -125,7 +126,7 @@ async def test_a_ledger_that_nothing_came_into_goes_with_the_next_owner() -> Non
         for name in BOOKIES:
             made.ground.bookies[name].held = True
         publisher.session.publish(delayed(publisher, (b"1", first.clock.wall_ms() + HOUR_MS)))
-        await until(lambda: bool(topic.log.managed.record.schedule_ledgers))
+        await eventually(lambda: bool(topic.log.managed.record.schedule_ledgers))
         await settle()
         for name in BOOKIES:
             made.ground.bookies[name].waiting.clear()

@@ -15,7 +15,8 @@ from tests.broker.topic.schedule.scheduled import (
     schedule,
     until_stored,
 )
-from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, World, settle, world
+from tests.support.waiting import eventually
 
 WAITS = r"delayed messages \(2\); cancel them,"
 LIST = r"\(to list them, run `magnetar admin schedule list .*orders`\)"
@@ -96,7 +97,7 @@ async def test_nor_is_a_partitioned_one() -> None:
         due_ms = node.clock.wall_ms() + HOUR_MS
         await schedule(publisher, (b"a", due_ms), (b"b", due_ms))
         publisher.session.close()
-        await until(lambda: publisher.session.closed)
+        await eventually(lambda: publisher.session.closed)
 
         with pytest.raises(ResourceInUse, match=f"{WAITS} or delete by force {LIST}"):
             await admin.topics.delete(TOPIC)

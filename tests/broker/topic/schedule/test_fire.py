@@ -16,7 +16,8 @@ from tests.broker.topic.schedule.scheduled import (
     stored,
     until_stored,
 )
-from tests.broker.world import Publisher, Subscriber, settle, until, world
+from tests.broker.world import Publisher, Subscriber, settle, world
+from tests.support.waiting import eventually
 
 TEN_YEARS_MS = 10 * 365 * 24 * HOUR_MS
 
@@ -219,7 +220,7 @@ async def test_a_batch_that_could_not_be_read_when_due_is_refused_at_once() -> N
         batch[:4] = crc32c(bytes(batch[4:])).to_bytes(4, "little")
 
         publisher.session.publish(bytes(batch))
-        await until(lambda: bool(publisher.receipts))
+        await eventually(lambda: bool(publisher.receipts))
 
         assert isinstance(publisher.receipts[0].error, InvalidFrame)
 

@@ -9,7 +9,8 @@ from tests.broker.topic.schedule.scheduled import (
     schedule,
     until_stored,
 )
-from tests.broker.world import Publisher, settle, until, world
+from tests.broker.world import Publisher, settle, world
+from tests.support.waiting import eventually
 
 
 async def test_a_delayed_message_is_published_when_it_is_stored_and_not_when_it_fires() -> None:
@@ -27,7 +28,7 @@ async def test_a_delayed_message_is_published_when_it_is_stored_and_not_when_it_
 
         for name in made.ground.names:
             made.ground.bookies[name].release()
-        await until(lambda: len(publisher.receipts) == 1)
+        await eventually(lambda: len(publisher.receipts) == 1)
         after_intake = (
             counters.published_messages,
             counters.published_batches,

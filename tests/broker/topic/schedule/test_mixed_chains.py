@@ -22,7 +22,8 @@ from tests.broker.topic.schedule.scheduled import (
     takeover,
     until_stored,
 )
-from tests.broker.world import TOPIC, Node, Publisher, World, settle, until, world
+from tests.broker.world import TOPIC, Node, Publisher, World, settle, world
+from tests.support.waiting import eventually
 
 Send = Callable[[Publisher, Node], None]
 
@@ -42,7 +43,7 @@ async def both_chains_open(made: World) -> tuple[Node, Publisher]:
     publisher = await Publisher.open(node, "p")
     at_once(publisher, node)
     later(publisher, node)
-    await until(lambda: len(publisher.receipts) == 2)
+    await eventually(lambda: len(publisher.receipts) == 2)
     return node, publisher
 
 
@@ -60,7 +61,7 @@ async def everything(node: Node) -> list[bytes]:
     """All payloads, those delayed too."""
     topic = await node.topic()
     await pass_time(node, 2 * HOUR_MS)
-    await until(
+    await eventually(
         lambda: not (topic.schedule.count or topic.schedule.in_flight or topic.log.pending_entries)
     )
     return sorted(one.payload for one in await until_stored(node, topic.log.end_ordinal))
@@ -84,7 +85,7 @@ async def test_what_is_not_stored_is_never_below_the_last_sequence_id(
         assert again.session.last_sequence_id == 1
         lost(again, node)
         other(again, node)
-        await until(lambda: len(again.receipts) == 2)
+        await eventually(lambda: len(again.receipts) == 2)
         assert await everything(node) == [b"0", b"1", b"2", b"3"]
 
 
@@ -97,7 +98,7 @@ async def test_a_resend_of_what_was_stored_without_a_word_is_stored_once(
         first(publisher, node)
         second(publisher, node)
         first(publisher, node)
-        await until(lambda: len(publisher.receipts) == 5)
+        await eventually(lambda: len(publisher.receipts) == 5)
         places = [(one.ledger_id, one.entry_id) for one in publisher.receipts]
 
         node = await takeover(made, node, "b2")
@@ -105,7 +106,7 @@ async def test_a_resend_of_what_was_stored_without_a_word_is_stored_once(
         again.next_sequence_id = 2
         for send in (first, second, first, second):
             send(again, node)
-        await until(lambda: len(again.receipts) == 4)
+        await eventually(lambda: len(again.receipts) == 4)
 
         assert [(one.ledger_id, one.entry_id) for one in again.receipts[:3]] == places[2:]
         assert await everything(node) == [b"0", b"1", b"2", b"3", b"4", b"5"]
@@ -118,7 +119,7 @@ async def test_receipts_come_in_the_order_of_the_batches_however_chains_change()
 
         for send in chains:
             send(publisher, node)
-        await until(lambda: len(publisher.receipts) == 2 + len(chains))
+        await eventually(lambda: len(publisher.receipts) == 2 + len(chains))
 
         assert [one.first_sequence_id for one in publisher.receipts] == list(range(42))
         assert [one.scheduled for one in publisher.receipts[2:]] == [
@@ -182,7 +183,7 @@ async def test_after_an_overlap_nothing_that_waits_is_stored() -> None:
         at_once(publisher, node)
         publisher.session.publish(delayed(publisher, (b"1", due_ms), (b"2", due_ms), first=1))
         later(publisher, node)
-        await until(lambda: len(publisher.receipts) == 4)
+        await eventually(lambda: len(publisher.receipts) == 4)
         await settle()
 
         assert isinstance(publisher.receipts[-1].error, SequenceOverlap)
@@ -206,7 +207,7 @@ async def test_a_damaged_message_that_waited_is_refused() -> None:
         )
         at_once(publisher, node)
         publisher.session.publish(crc32c(damaged).to_bytes(4, "little") + damaged)
-        await until(lambda: len(publisher.receipts) == 4)
+        await eventually(lambda: len(publisher.receipts) == 4)
 
         assert isinstance(publisher.receipts[-1].error, InvalidFrame)
         assert await everything(node) == [b"0", b"1", b"2"]

@@ -19,7 +19,8 @@ from tests.broker.topic.schedule.scheduled import (
     takeover,
     until_stored,
 )
-from tests.broker.world import Publisher, settle, until, world
+from tests.broker.world import Publisher, settle, world
+from tests.support.waiting import eventually
 
 
 async def test_a_new_owner_fires_what_the_old_one_did_not() -> None:
@@ -244,7 +245,7 @@ async def test_a_failed_append_of_a_fired_entry_closes_the_topic() -> None:
         await made.ground.store.recover(topic.log.last_position.ledger_id)
 
         await pass_time(node, HOUR_MS)
-        await until(lambda: topic.closed)
+        await eventually(lambda: topic.closed)
 
         assert [one.payload for one in await until_stored(node, 2)] == [b"0", b"1"]
 

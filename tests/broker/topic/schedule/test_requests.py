@@ -18,7 +18,8 @@ from tests.broker.topic.schedule.scheduled import (
     takeover,
     until_stored,
 )
-from tests.broker.world import Node, Publisher, World, settle, until, world
+from tests.broker.world import Node, Publisher, World, settle, world
+from tests.support.waiting import eventually
 
 CANCELLED, MOVED = ScheduleResult.CANCELLED, ScheduleResult.MOVED
 DELIVERED, UNKNOWN = ScheduleResult.DELIVERED, ScheduleResult.UNKNOWN
@@ -376,7 +377,7 @@ async def test_ids_of_freed_ledgers_are_unknown() -> None:
         before = await topic.schedule.cancel([first])
         await topic.write_checkpoint()
         await topic.schedule.free()
-        await until(lambda: not topic.log.managed.record.schedule_ledgers)
+        await eventually(lambda: not topic.log.managed.record.schedule_ledgers)
 
         assert before == [DELIVERED]
         assert await topic.schedule.cancel([first]) == [UNKNOWN]

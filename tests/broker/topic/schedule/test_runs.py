@@ -31,7 +31,8 @@ from tests.broker.topic.schedule.scheduled import (
     takeover,
     until_stored,
 )
-from tests.broker.world import Node, Publisher, World, settle, until, world
+from tests.broker.world import Node, Publisher, World, settle, world
+from tests.support.waiting import eventually
 
 BOOKIES = ("k1", "k2", "k3")
 Result = TypeVar("Result")
@@ -63,7 +64,7 @@ async def fill(node: Node, count: int, step_ms: int = 1_000) -> list[SchedulePla
 async def flushed(topic: Topic) -> None:
     """What waits in memory is in a run."""
     topic.schedule.reduce()
-    await until(lambda: not topic.schedule.is_reducing)
+    await eventually(lambda: not topic.schedule.is_reducing)
 
 
 async def overtaken_by_a_flush(
@@ -96,7 +97,7 @@ async def test_what_is_above_the_limit_leaves_memory_and_fires_all_the_same() ->
         node = await made.broker(limits=SMALL)
         await fill(node, 1_000)
         topic = await node.topic()
-        await until(lambda: not topic.schedule.is_reducing)
+        await eventually(lambda: not topic.schedule.is_reducing)
         waiting = topic.schedule.count, topic.schedule.memory_bytes
         runs = len(topic.schedule.core.runs)
 
@@ -130,7 +131,7 @@ async def test_a_run_that_was_not_finished_is_thrown_away() -> None:
         for name in BOOKIES:
             made.ground.bookies[name].held = True
         topic.schedule.reduce()
-        await until(
+        await eventually(
             lambda: any(run.entries == UNFINISHED for run in topic.log.managed.record.schedule_runs)
         )
         unfinished = topic.log.managed.record.schedule_runs[0].ledger_id
@@ -158,7 +159,7 @@ async def test_a_run_is_written_again_when_its_bookies_fail() -> None:
         await settle()
         for name in BOOKIES[:2]:
             made.ground.bookies[name].down = False
-        await until(lambda: not topic.schedule.is_reducing)
+        await eventually(lambda: not topic.schedule.is_reducing)
         await pass_time(node, 2 * HOUR_MS)
 
         assert len(topic.log.managed.record.schedule_runs) == 1
@@ -279,7 +280,7 @@ async def test_runs_are_merged_and_spent_ones_dropped() -> None:
         before = set(topic.log.managed.record.schedule_runs)
 
         await topic.maintain()
-        await until(lambda: len(topic.schedule.core.runs) == 3)
+        await eventually(lambda: len(topic.schedule.core.runs) == 3)
         merged = set(topic.log.managed.record.schedule_runs)
         second = await takeover(made, node, "b2")
         topic = await second.topic()
@@ -314,7 +315,7 @@ async def test_one_far_message_does_not_keep_what_came_with_it(
         before = topic.log.managed.schedule.size_bytes
         await topic.write_checkpoint()
         await topic.maintain()
-        await until(lambda: not topic.schedule.is_reducing)
+        await eventually(lambda: not topic.schedule.is_reducing)
         await topic.write_checkpoint()
         await topic.maintain()
 
@@ -373,7 +374,7 @@ async def test_a_run_that_cannot_be_read_is_reported() -> None:
         for name in BOOKIES:
             made.ground.bookies[name].down = True
         await pass_time(node, 2 * HOUR_MS)
-        await until(lambda: topic.schedule.blocked_reason is not None)
+        await eventually(lambda: topic.schedule.blocked_reason is not None)
         blocked = await reasons(topic)
         for name in BOOKIES:
             made.ground.bookies[name].down = False
@@ -397,7 +398,7 @@ async def test_producers_wait_while_memory_is_full(caplog: pytest.LogCaptureFixt
         for name in BOOKIES:
             made.ground.bookies[name].release()
             made.ground.bookies[name].held = False
-        await until(lambda: len(publisher.receipts) == 10)
+        await eventually(lambda: len(publisher.receipts) == 10)
         congested = publisher.session.congested
         told, held_topics = await reasons(topic), node.broker.parts.schedule_memory.held_topics
         await publisher.session.ready()
@@ -520,11 +521,11 @@ async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of()
         for name in BOOKIES:
             made.ground.bookies[name].down = True
         await pass_time(node, 2 * HOUR_MS)
-        await until(lambda: topic.schedule.blocked_reason is not None)
+        await eventually(lambda: topic.schedule.blocked_reason is not None)
 
         topic.schedule.core.replace_runs([run], None)  # as a merge and the end of a run do
 
-        await until(lambda: topic.schedule.blocked_reason is None)
+        await eventually(lambda: topic.schedule.blocked_reason is None)
 
 
 @pytest.mark.extended
@@ -547,9 +548,9 @@ async def test_a_run_whose_ledger_is_fenced_is_written_again() -> None:
 
         runs.begin = begin_and_fence_the_first
         topic.schedule.reduce()
-        await until(lambda: topic.schedule.blocked_reason or not topic.schedule.is_reducing)
+        await eventually(lambda: topic.schedule.blocked_reason or not topic.schedule.is_reducing)
         assert "cannot be written" in (topic.schedule.blocked_reason or "")
-        await until(lambda: not topic.schedule.is_reducing)
+        await eventually(lambda: not topic.schedule.is_reducing)
 
         (run,) = topic.log.managed.record.schedule_runs
         assert run.ledger_id not in fenced and topic.schedule.memory_bytes == 0

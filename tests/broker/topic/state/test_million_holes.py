@@ -10,7 +10,8 @@ from broker.api.requests import SYSTEM, Delivery, InitialPosition, MessagePositi
 from broker.settings import BrokerLimits
 from tenants.policies import TopicPolicies
 from tests.broker.records import encode
-from tests.broker.world import TOPIC, Node, Publisher, until, world
+from tests.broker.world import TOPIC, Node, Publisher, world
+from tests.support.waiting import eventually
 
 ENTRIES, MESSAGES = 1_000, 1_000
 TOTAL = ENTRIES * MESSAGES
@@ -27,7 +28,7 @@ async def publish(node: Node) -> None:
         publisher.session.publish(publisher.batch(*[b"x"] * MESSAGES))
         if publisher.session.outstanding > 50:
             await asyncio.sleep(0)
-    await until(lambda: len(publisher.receipts) == ENTRIES)
+    await eventually(lambda: len(publisher.receipts) == ENTRIES)
 
 
 class Counter:
@@ -69,7 +70,7 @@ async def test_half_a_million_holes_are_exact_and_survive() -> None:
         await publish(node)
         counter = Counter(EVERY_SECOND)
         await counter.open(node)
-        await until(lambda: counter.messages == TOTAL and not counter.unanswered)
+        await eventually(lambda: counter.messages == TOTAL and not counter.unanswered)
 
         topic = await node.topic()
         subscription = topic.state.subscriptions["s"]
@@ -83,7 +84,7 @@ async def test_half_a_million_holes_are_exact_and_survive() -> None:
         successor = await made.broker("b2", policies=UNBOUNDED, limits=LIMITS)
         again = Counter()
         await again.open(successor)
-        await until(lambda: again.messages == TOTAL // 2)
+        await eventually(lambda: again.messages == TOTAL // 2)
         assert again.skipped == {EVERY_SECOND.to_bytes(MESSAGES // 8, "little")}
         restored = (await successor.topic()).state.subscriptions["s"]
         assert restored.backlog_messages == again.session.unacknowledged == TOTAL // 2

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from broker.api.requests import ConsumerEvent, InitialPosition, Repositioned, SubscriptionKind
-from tests.broker.world import Publisher, Subscriber, positions_of, settle, until, world
+from tests.broker.world import Publisher, Subscriber, positions_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 END = ConsumerEvent.END_OF_TOPIC
@@ -25,7 +26,7 @@ async def test_an_exclusive_consumer_and_a_reader_are_notified_behind_the_last_m
         assert (one.events, reader.events) == ([], [END])
 
         one.session.add_permits(5)
-        await until(lambda: one.events == [END])
+        await eventually(lambda: one.events == [END])
         await one.acknowledge(*positions_of(one.deliveries))
         await settle()
         assert one.events == [END]
@@ -46,10 +47,10 @@ async def test_consumers_that_share_are_notified_when_everything_is_acknowledged
         assert (one.events, two.events) == ([], [])
 
         two.session.close()
-        await until(lambda: len(one.payloads) == 2)
+        await eventually(lambda: len(one.payloads) == 2)
         await one.acknowledge(*positions_of(one.deliveries))
 
-        await until(lambda: one.events == [END])
+        await eventually(lambda: one.events == [END])
 
 
 async def test_a_consumer_that_comes_late_is_notified_and_so_is_one_that_seeks_back() -> None:
@@ -60,10 +61,10 @@ async def test_a_consumer_that_comes_late_is_notified_and_so_is_one_that_seeks_b
         await (await node.topic()).terminate()
 
         late = await Subscriber.open(node, initial_position=EARLIEST)
-        await until(lambda: late.events == [END])
+        await eventually(lambda: late.events == [END])
         await late.session.seek(initial_position=EARLIEST)
 
-        await until(lambda: late.events == [END, Repositioned(1), END])
+        await eventually(lambda: late.events == [END, Repositioned(1), END])
         assert late.payloads == [b"1", b"1"]
 
 
@@ -83,7 +84,7 @@ async def test_a_delayed_message_is_still_to_come() -> None:
 
         node.clock.ahead_s += 61
         topic.wake_dispatch()
-        await until(lambda: END in one.events)
+        await eventually(lambda: END in one.events)
 
         assert one.payloads == [b"1", b"1"]
         assert END not in two.events

@@ -16,7 +16,8 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
-from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, until, world
+from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 MINUTE = TopicPolicies(message_ttl_ms=60_000)
@@ -46,7 +47,7 @@ async def publish_with(publisher: Publisher, *ttls_ms: int) -> None:
     payloads = [b"%d" % ttl for ttl in ttls_ms]
     before = len(publisher.receipts)
     publisher.session.publish(publisher.batch(*payloads, expires_after_ms=list(ttls_ms)))
-    await until(lambda: len(publisher.receipts) > before)
+    await eventually(lambda: len(publisher.receipts) > before)
     assert publisher.receipts[-1].error is None
 
 
@@ -75,7 +76,7 @@ async def test_expired_messages_stay_acknowledged_at_the_next_owner() -> None:
         node.clock.wall_offset_ms = 61_000
         subscriber.session.add_permits(1)
         subscription = await subscription_of(node)
-        await until(lambda: subscription.durable_floor == 1)
+        await eventually(lambda: subscription.durable_floor == 1)
         await made.kill(node)
 
         other = await made.broker("b2")  # with no time to live at all
@@ -139,7 +140,7 @@ async def test_the_shorter_of_both_times_to_live_counts() -> None:
         subscriber.session.redeliver([position_of(subscriber.deliveries[0])])
 
         subscription = await subscription_of(node)
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
         assert subscription.expiry.expired_messages == 3
         assert len(subscriber.payloads) == 4
 
@@ -198,7 +199,7 @@ async def test_messages_with_times_of_their_own_expire_without_any_consumer() ->
         assert subscription.expiry.expired_messages == 4  # behind one that lives nobody looks
         assert subscription.backlog_messages == 2
         subscriber = await Subscriber.open(node)
-        await until(lambda: subscription.expiry.expired_messages == 5)
+        await eventually(lambda: subscription.expiry.expired_messages == 5)
         assert await subscriber.receive(1) == [b"0"]
 
 
@@ -331,7 +332,7 @@ async def test_thousands_of_expired_entries_make_no_deep_recursion() -> None:
 
         subscriber.session.redeliver([position_of(one) for one in subscriber.deliveries])
 
-        await until(lambda: subscription.backlog_messages == 0)
+        await eventually(lambda: subscription.backlog_messages == 0)
         assert subscription.expiry.expired_messages == 3_000
 
 
@@ -344,7 +345,7 @@ async def test_others_get_their_turn_while_a_large_backlog_expires(kind: Subscri
         publisher = await Publisher.open(node, "p")
         for number in range(6_000):
             publisher.session.publish(publisher.batch(b"%d" % number))
-        await until(lambda: len(publisher.receipts) == 6_000)
+        await eventually(lambda: len(publisher.receipts) == 6_000)
         node.clock.wall_offset_ms = 61_000
         expiry = (await subscription_of(node)).expiry
         subscriber.session.add_permits(10)
@@ -412,7 +413,7 @@ async def test_expired_messages_go_to_the_dead_letter_topic_and_count_once_they_
         subscriber.session.redeliver([position_of(subscriber.deliveries[0])])
         subscriber.session.add_permits(10)
 
-        await until(lambda: len(letters.given) == 2)
+        await eventually(lambda: len(letters.given) == 2)
         subscription = await subscription_of(node)
         assert letters.payloads == [b"1", b"2", b"3"]
         assert [one[2:] for one in letters.given] == [(1, "expired"), (0, "expired")]
@@ -451,7 +452,7 @@ async def test_without_a_consumer_dead_letters_do_not_wait_for_maintenance(own_t
 
         for count in (1, 2):
             await publish_with(publisher, 80 if own_time else 0)
-            await until(lambda count=count: len(letters.given) == count)
+            await eventually(lambda count=count: len(letters.given) == count)
             assert node.clock.wall_ms() >= letters.given[-1][0].append_time_ms + 80
             letters.deliver_all()
 
@@ -467,7 +468,7 @@ async def test_what_the_last_consumer_leaves_is_dead_lettered_without_maintenanc
 
         subscriber.session.close()
 
-        await until(lambda: letters.payloads == [b"1"])
+        await eventually(lambda: letters.payloads == [b"1"])
 
 
 async def test_a_seek_reconsiders_what_was_given_up() -> None:
@@ -478,7 +479,7 @@ async def test_a_seek_reconsiders_what_was_given_up() -> None:
         letters = await with_letters(node)
         node.clock.wall_offset_ms = 61_000
         subscriber.session.add_permits(10)
-        await until(lambda: len(letters.given) == 1)
+        await eventually(lambda: len(letters.given) == 1)
         node.clock.wall_offset_ms = 0
 
         await subscriber.session.seek(initial_position=EARLIEST)
@@ -501,7 +502,7 @@ async def test_the_dead_letter_topic_holds_dispatch_back(monkeypatch: pytest.Mon
         letters = await with_letters(node)
         node.clock.wall_offset_ms = 61_000
         subscriber.session.add_permits(100)
-        await until(lambda: len(letters.given) >= 5)
+        await eventually(lambda: len(letters.given) >= 5)
         await settle()
         assert len(letters.given) < 12
 
@@ -528,7 +529,7 @@ async def test_a_backlog_that_is_cleared_holds_dispatch_back_no_more(
         node.clock.wall_offset_ms = 61_000
         subscriber.session.add_permits(100)
         subscription = await subscription_of(node)
-        await until(lambda: subscription.expiry.full)
+        await eventually(lambda: subscription.expiry.full)
 
         await clear_backlog((await node.topic()).log, subscription)
         await publish_at(node, publisher, 61, b"new")

@@ -8,16 +8,8 @@ from broker.api.requests import InitialPosition, MessagePosition
 from broker.settings import BrokerLimits
 from magnetar.errors import ConsumerBusy, InvalidArgument
 from tenants.policies import TopicPolicies
-from tests.broker.world import (
-    TOPIC,
-    Publisher,
-    Subscriber,
-    payloads_of,
-    position_of,
-    settle,
-    until,
-    world,
-)
+from tests.broker.world import TOPIC, Publisher, Subscriber, payloads_of, position_of, settle, world
+from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
 
@@ -116,7 +108,7 @@ async def test_acknowledgements_are_confirmed_only_when_durable() -> None:
         assert answers == []
         for name in ("k1", "k2"):
             made.ground.bookies[name].release()
-        await until(lambda: bool(answers))
+        await eventually(lambda: bool(answers))
 
         assert answers == [None]
 
@@ -133,7 +125,7 @@ async def test_an_acknowledgement_at_a_fenced_owner_is_an_error() -> None:
         error = await subscriber.acknowledge(position_of(subscriber.deliveries[0]))
 
         assert error is not None
-        await until(lambda: bool(subscriber.ended))
+        await eventually(lambda: bool(subscriber.ended))
         again = await Subscriber.open(new)
         assert await again.receive(1) == [b"x"]
 
@@ -264,10 +256,10 @@ async def test_a_shared_subscription_takes_turns_and_waits_at_its_limit() -> Non
         assert len(one.payloads) == len(two.payloads) == 3
 
         await one.acknowledge(*map(position_of, one.deliveries))
-        await until(lambda: len(one.payloads + two.payloads) == 9)
+        await eventually(lambda: len(one.payloads + two.payloads) == 9)
 
         two.session.close()
-        await until(lambda: set(one.payloads) >= {b"%d" % number for number in range(9)})
+        await eventually(lambda: set(one.payloads) >= {b"%d" % number for number in range(9)})
         counts = {payloads_of(d)[0]: d.redelivery_count for d in one.deliveries}
         assert sum(counts.values()) == len(set(two.payloads))
 
@@ -280,9 +272,9 @@ async def test_negative_acknowledgements_count_for_each_message() -> None:
         await subscriber.receive(3)
 
         subscriber.session.redeliver([position_of(subscriber.deliveries[0], 1)])
-        await until(lambda: len(subscriber.deliveries) == 2)
+        await eventually(lambda: len(subscriber.deliveries) == 2)
         subscriber.session.redeliver([position_of(subscriber.deliveries[0], 1)])
-        await until(lambda: len(subscriber.deliveries) == 3)
+        await eventually(lambda: len(subscriber.deliveries) == 3)
 
         assert [payloads_of(one) for one in subscriber.deliveries[1:]] == [[b"b"], [b"b"]]
         assert [one.redelivery_count for one in subscriber.deliveries] == [0, 1, 2]
@@ -328,7 +320,7 @@ async def test_old_entries_leave_the_tail_cache_and_are_read_from_bookies() -> N
 
         node.clock.wall_offset_ms = 101_000
 
-        await until(lambda: len(cache) < 2)
+        await eventually(lambda: len(cache) < 2)
         assert (len(cache), cache.size_bytes) == (1, entry_bytes)
         subscriber = await Subscriber.open(node, initial_position=EARLIEST)
         assert await subscriber.receive(2) == [b"old", b"new"]
@@ -374,7 +366,7 @@ async def test_seek_by_id_time_and_end() -> None:
         assert subscriber.payloads[15:17] == [b"3a", b"3b"]
         await subscriber.session.seek(initial_position=InitialPosition.LATEST)
         await subscriber.session.seek(initial_position=EARLIEST)
-        await until(lambda: len(subscriber.payloads) >= 33)
+        await eventually(lambda: len(subscriber.payloads) >= 33)
         assert subscriber.payloads[-12] == b"0a"
 
         await made.kill(node)

@@ -13,7 +13,7 @@ from tests.chaos.forms.local.node import LocalNode, importing
 from tests.chaos.forms.processes import libfaketime
 from tests.chaos.probes import page
 from tests.chaos.site import Site
-from tests.chaos.waiting import until
+from tests.chaos.waiting import require_eventually
 
 WRONG_CLOCK: Final = "wrong clock"
 TOLERANCE_S: Final = 60
@@ -46,7 +46,7 @@ async def set_clock(node: LocalNode, offset_s: int) -> None:
         )
 
     _write(node, offset_s)
-    await until(f"the clock of {node.name} is off by {offset_s} s", has_jumped)
+    await require_eventually(f"the clock of {node.name} is off by {offset_s} s", has_jumped)
 
 
 def _write(node: LocalNode, offset_s: int) -> None:

@@ -16,7 +16,7 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import Child, start
 from tests.chaos.cluster import BOOKIE_SETTINGS, Role
 from tests.chaos.forms.local import sync_hook
-from tests.chaos.waiting import until
+from tests.chaos.waiting import require_eventually
 
 
 async def execute(
@@ -83,7 +83,7 @@ class LocalNode:
     async def _end(self, number: int) -> None:
         if child := self.child:
             child.signal(number)
-            await until(f"{self.name} exits", lambda: not child.alive, 0.02)
+            await require_eventually(f"{self.name} exits", lambda: not child.alive, 0.02)
 
     async def kill(self) -> None:
         await self._end(signal.SIGKILL)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 
 from broker.protocols.kafka.messages import consumers as messages
-from tests.differential.kafka.session import until
 from tests.differential.kafka.steps.groups import MEMBERS, TIMEOUT_MS, Member, Members
 from tests.differential.kafka.steps.registry import action
+from tests.support.waiting import eventually
 
 STATIC_LEAVE, LEAVE = -2, -1
 
@@ -55,7 +55,7 @@ async def converge(session, group):
         stable_rounds = stable_rounds + 1 if is_now else 0
         return stable_rounds > 1
 
-    await until(is_stable)
+    await eventually(is_stable)
     found = await _describe(session, group)
     shares = [
         [f"{session.seen(x.name)}/{index}" for x in one.assignment.topics for index in x.indexes]

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import groups as messages
 from broker.protocols.kafka.messages.transactions import DescribeTransactionsRequest
-from tests.differential.kafka.session import until
 from tests.differential.kafka.steps.registry import action
+from tests.support.waiting import eventually
 
 MEMBERS = ("m0", "m1", "m2")
 TIMEOUT_MS = 600_000
@@ -182,7 +182,7 @@ async def join(
         return joining.done() or (state == "PreparingRebalance" and (state, ids) != before)
 
     try:
-        await until(has_arrived)
+        await eventually(has_arrived)
         if joining.done() and joining.result().error:
             return session.seen(joining.result(), "member_id")
         members[member] = new

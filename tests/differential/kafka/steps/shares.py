@@ -9,11 +9,12 @@ from zlib import crc32
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, groups, topics
 from broker.protocols.kafka.messages import shares as messages
-from tests.differential.kafka.session import code_name, until
+from tests.differential.kafka.session import code_name
 from tests.differential.kafka.steps.offsets import Markers, offset_at
 from tests.differential.kafka.steps.records import produce, some_records
 from tests.differential.kafka.steps.registry import action
 from tests.sim.kafka.share_member import GAP, ShareMember, partitions_in, values_in
+from tests.support.waiting import eventually
 
 GROUP_RESOURCE, SET, DELETE = 32, 0, 1
 GROUP, TOPIC, MEMBERS = "gs", "t0", ("s0", "s1")
@@ -97,7 +98,7 @@ async def _assign(session, member: ShareMember) -> bool:
         topics = [x for one in found.members for x in one.assignment.topics]
         return wanted == {(one.topic_id, index) for one in topics for index in one.indexes}
 
-    await until(is_assigned)
+    await eventually(is_assigned)
     for one in session.state(Group).members.values():
         if one.topic_id != topic.topic_id:
             one.session_epoch = 0

@@ -5,11 +5,11 @@ from __future__ import annotations
 from broker.protocols.kafka.messages import records as record_messages
 from broker.protocols.kafka.messages import transactions as messages
 from magnetar.entry.kafka import TRANSACTIONAL
-from tests.differential.kafka.session import until
 from tests.differential.kafka.steps.groups import Members, SentOffsets
 from tests.differential.kafka.steps.offsets import Markers
 from tests.differential.kafka.steps.records import Producer, Producers, encoded, send, some_records
 from tests.differential.kafka.steps.registry import action
+from tests.support.waiting import eventually
 
 TRANSACTIONAL_IDS = ("x0", "x1")
 TIMEOUT_MS = 600_000
@@ -36,7 +36,7 @@ async def _settle(session, producer: str) -> None:
     async def has_ended() -> bool:
         return not (await _state(session, producer)).startswith("Prepare")
 
-    await until(has_ended)
+    await eventually(has_ended)
     await session.state(Markers).refresh(session)
 
 
@@ -175,7 +175,7 @@ async def let_transaction_time_out(session, producer, topic):
     async def is_aborted() -> bool:
         return await _state(session, producer) != "Ongoing"
 
-    await until(is_aborted)
+    await eventually(is_aborted)
     await _settle(session, producer)
     seen["commit"] = await end_transaction(session, producer, True)
     return seen | {"again": await init_producer(session, producer)}

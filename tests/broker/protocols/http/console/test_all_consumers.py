@@ -16,9 +16,9 @@ from paho.mqtt import client as paho
 from broker.settings import ExchangeLimits
 from magnetar.cli.admin.topic_report import report
 from magnetar.cli.messaging.trace import _show
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.world import World, in_process, namespace_of
 from tests.broker.protocols.http.rest.world import token_of
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 SECRET = f"token:{token_of('root')}"

@@ -12,8 +12,8 @@ from metadata.backups import BackupProgress, BackupsRecord, BackupState
 from tests.broker.backing_up import BACKUP_LIMITS, ended
 from tests.broker.protocols.http.console.world import in_process, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of
-from tests.broker.world import until
 from tests.memory_objects import MemoryObjects
+from tests.support.waiting import eventually
 
 
 @pytest.mark.extended
@@ -33,7 +33,7 @@ async def test_each_tool_tells_of_a_backup(tmp_path, monkeypatch):
         async def metrics(at):
             runner = at.broker.parts.backups
             record = await runner.records.read()
-            await until(lambda: runner.last_record.latest.state is record.latest.state)
+            await eventually(lambda: runner.last_record.latest.state is record.latest.state)
             lines = (await Rest(at, http)("GET", "/metrics"))[1].splitlines()
             pairs = (one.split() for one in lines if one.startswith("magnetar_broker_backup_"))
             return {name.split("_")[3]: float(value) for name, value in pairs}

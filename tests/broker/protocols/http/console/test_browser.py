@@ -9,7 +9,6 @@ import pytest
 
 from broker.protocols.http.console.page import url
 from broker.protocols.http.console.pages import message_pages
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import (
     PASSWORD,
@@ -19,6 +18,7 @@ from tests.broker.protocols.http.console.world import (
     tenant_of,
 )
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = needs("chromedriver")
 extended = pytest.mark.extended

@@ -11,7 +11,6 @@ from broker.protocols.http.console.addresses import outside_addresses, requested
 from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar.runtime.network import Address
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.first_programs import (
     SET_UPS,
     SetUp,
@@ -26,6 +25,7 @@ from tests.broker.protocols.http.console.world import (
     tenant_of,
 )
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 extended = pytest.mark.extended
 

@@ -9,11 +9,11 @@ import pytest
 from paho.mqtt import client as mqtt
 
 from broker.protocols.http.console.page import url
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.extended, needs("chromedriver")]
 DIALOG = "//dialog[@open]"

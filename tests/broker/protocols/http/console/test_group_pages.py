@@ -9,11 +9,11 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from magnetar.admin.acl_values import Acl
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = [needs("chromedriver"), pytest.mark.extended]
 HOSTILE = "<img src=x onerror=alert(1)> & co"

@@ -16,7 +16,6 @@ from broker.protocols.http.console.page import url
 from broker.protocols.http.console.serving import ACTIONS, PAGES, STATIC
 from magnetar.identity import token_id
 from magnetar.tokens import Key
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.world import (
     PASSWORD,
     WAIT_MS,
@@ -28,6 +27,7 @@ from tests.broker.protocols.http.console.world import (
     tenant_of,
 )
 from tests.broker.protocols.http.rest.world import SECRET, token_of
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 MAX_PAGE_BYTES = 300_000

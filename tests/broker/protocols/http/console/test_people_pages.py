@@ -12,7 +12,6 @@ import pytest
 from broker.protocols.http.console.page import url
 from magnetar.admin.acl_values import Acl, PatternPermission
 from metadata.brokers import AMQP, HTTP, MQTT
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
@@ -20,6 +19,7 @@ from tests.broker.protocols.pulsar.cluster import Cluster
 from tests.ports.case import refusal_of
 from tests.ports.drivers import DRIVERS, Login
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = [needs("chromedriver"), pytest.mark.extended]
 

@@ -7,12 +7,12 @@ import pytest
 from broker.protocols.http.console.page import url
 from broker.service.administration.queues.local import FiguresReport, LocalQueues
 from magnetar.admin.exchange_values import BindingInfo
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.amqp.threaded import pika_channel
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 browser = needs("chromedriver")

@@ -15,7 +15,6 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from broker.protocols.http.console.page import url
 from magnetar.errors import InvalidArgument, ResourceNotFound
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.test_group_pages import commit, orders, settings
 from tests.broker.protocols.http.console.test_queue_pages import channel_of
 from tests.broker.protocols.http.console.test_transaction_pages import command
@@ -23,6 +22,7 @@ from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 ROOT = {"Authorization": f"Bearer {token_of('root')}"}

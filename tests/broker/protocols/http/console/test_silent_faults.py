@@ -10,11 +10,11 @@ import pytest
 
 from magnetar import ConsumerType
 from magnetar.mqtt_filters import filter_grant_topic
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.test_all_consumers import Device, on_channel
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 

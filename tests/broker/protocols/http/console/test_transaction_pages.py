@@ -27,7 +27,6 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import SystemClock
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of
@@ -36,6 +35,7 @@ from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.pulsar.test_transactions import Transaction as PulsarTransaction
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.programs import needs
+from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 HOSTILE = "<b>nightly</b> & co"

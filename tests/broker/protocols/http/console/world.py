@@ -33,9 +33,9 @@ from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually
 from tests.broker.protocols.http.rest.world import enforced, token_of
 from tests.sim.memory_index import MemoryIndex
+from tests.support.waiting import eventually
 
 PASSWORD = "sésame: open"
 WAIT_MS = 30_000

@@ -10,7 +10,7 @@ import pytest
 from magnetar.admin.acl_values import PatternPermission
 from tests.broker.protocols.amqp.conftest import Inbox
 from tests.broker.protocols.http.rabbitmq.conftest import Api, ours, token
-from tests.broker.protocols.pulsar.cluster import until
+from tests.support.waiting import eventually_blocking
 
 pytestmark = ours
 
@@ -31,7 +31,7 @@ def shop(api, admin) -> Api:
         f"users/{tenant}%2Fann", {"password_hash": hashed("sesame"), "tags": "administrator"}
     )
     made = Api(api.port, f"{tenant}/sales", (f"{tenant}/ann", "sesame"))
-    until(lambda: made("PUT", "vhosts/@").status == 201)
+    eventually_blocking(lambda: made("PUT", "vhosts/@").status == 201)
     made.create("queues/@/jobs", {"durable": True})
     return made
 
@@ -66,7 +66,7 @@ def test_a_user_has_its_patterns_until_it_is_deleted(shop, admin, connect, caplo
     bob = shop.as_user(("bob", "a long secret"))  # the virtual host names the tenant
     Inbox(connect(shop.host), "jobs")
 
-    until(lambda: bob("GET", "queues/@").status == 200)
+    eventually_blocking(lambda: bob("GET", "queues/@").status == 200)
     assert [one["consumers"] for one in bob.get("queues/@")] == [1]
     assert [one["channel_details"] for one in bob.get("consumers/@")] == [{}]
     assert bob("POST", "queues/@/jobs/get", GET_ONE).status == 200
@@ -82,20 +82,20 @@ def test_a_user_has_its_patterns_until_it_is_deleted(shop, admin, connect, caplo
     assert shop("DELETE", "users/bob").status == 204
     shop.create("users/bob", {"password_hash": hashed("a long secret"), "tags": ""})
     assert shop.get("users/bob")["tags"] == []
-    until(lambda: "lacks the grant" in bob("GET", "queues/@").body["reason"])
+    eventually_blocking(lambda: "lacks the grant" in bob("GET", "queues/@").body["reason"])
 
 
 def test_the_tag_monitoring_shows_the_queues_until_it_is_removed(shop):
     shop.create("users/eye", {"password_hash": hashed("p"), "tags": "policymaker, monitoring"})
     eye = shop.as_user(("eye", "p"))
 
-    until(lambda: eye("GET", "queues/@").status == 200)
+    eventually_blocking(lambda: eye("GET", "queues/@").status == 200)
     assert eye("DELETE", "queues/@/jobs").status == 401
     for users in (shop.get("users"), shop.get("definitions")["users"]):
         assert [x["tags"] for x in users if x["name"] == "eye"] == [["policymaker", "monitoring"]]
 
     assert shop("PUT", "users/eye", {"password_hash": hashed("p"), "tags": []}).status == 204
-    until(lambda: eye("GET", "queues/@").status == 401)
+    eventually_blocking(lambda: eye("GET", "queues/@").status == 401)
 
 
 @pytest.mark.parametrize("password", [{}, {"password_hash": ""}])
@@ -103,11 +103,11 @@ def test_a_user_that_is_put_without_a_password_has_none(api, password):
     path, own = f"users/u{api.host}", api.as_user((f"u{api.host}", "p"))
     api.create(path, {"tags": "management", **password})
     assert api("PUT", path, {"password_hash": hashed("p"), "tags": "management"}).status == 204
-    until(lambda: own("GET", "whoami").status == 200)
+    eventually_blocking(lambda: own("GET", "whoami").status == 200)
 
     assert api("PUT", path, {"tags": "management", **password}).status == 204
 
-    until(lambda: own("GET", "whoami").status == 401)
+    eventually_blocking(lambda: own("GET", "whoami").status == 401)
     assert api("DELETE", path).status == 204
 
 

@@ -10,7 +10,7 @@ from broker.service.administration.local_inspection import LocalInspection
 from broker.service.administration.queues import view as queue_view
 from broker.service.health import BrokerHealth
 from magnetar.errors import AlreadyClosed, ConnectionFailed
-from tests.broker.protocols.amqp.conftest import Inbox, publish, until
+from tests.broker.protocols.amqp.conftest import Inbox, process_events_until, publish
 from tests.broker.protocols.http.rabbitmq.conftest import ours
 from tests.broker.protocols.pulsar import cluster as waiting
 
@@ -35,7 +35,9 @@ def test_each_broker_counts_the_busy_messages_of_every_queue(apis, connect):
     busy(channel, "mine", exclusive=True)
 
     for api in apis:
-        until(channel, lambda api=api: [*map(counts, api.get("queues/@"))] == [(3, 2, 1, 1)] * 2)
+        process_events_until(
+            channel, lambda api=api: [*map(counts, api.get("queues/@"))] == [(3, 2, 1, 1)] * 2
+        )
         assert counts(api.get("queues/@/mine")) == (3, 2, 1, 1)
         found = api.get("queues/@/jobs")
         assert counts(found) == (3, 2, 1, 1)
@@ -131,14 +133,14 @@ def test_lists_are_filtered_sorted_and_paged(api):
 
 def test_a_connection_at_another_broker_is_listed_and_closed(api, connect):
     channel = connect()
-    until(channel, lambda: api.get("vhosts/@/connections"))
+    process_events_until(channel, lambda: api.get("vhosts/@/connections"))
     [found] = api.get("vhosts/@/connections")
     assert (found["vhost"], found["user"], found["peer_host"]) == (api.host, "root", "127.0.0.1")
 
     assert api("DELETE", f"connections/{quote(found['name'])}").status == 204
 
     with pytest.raises(ConnectionClosedByBroker, match="320"):
-        until(channel, lambda: False)
+        process_events_until(channel, lambda: False)
 
 
 @ours

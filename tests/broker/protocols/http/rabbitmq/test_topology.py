@@ -5,7 +5,7 @@ from urllib.parse import quote
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from tests.broker.protocols.amqp.conftest import until
+from tests.broker.protocols.amqp.conftest import process_events_until
 from tests.broker.protocols.http.rabbitmq.conftest import ours
 from tests.broker.protocols.pulsar import cluster as waiting
 
@@ -158,7 +158,7 @@ def test_deleting_a_virtual_host_deletes_its_queues_and_closes_its_connections(a
     assert api("DELETE", "vhosts/@").status == 204
 
     with pytest.raises(ConnectionClosedByBroker, match="320"):
-        until(channel, lambda: False)
+        process_events_until(channel, lambda: False)
     assert [api(method, "vhosts/@").status for method in ("GET", "DELETE")] == [404, 404]
     api.create("vhosts/@")
     assert [one.get("queues/@") for one in apis] == [[], []]

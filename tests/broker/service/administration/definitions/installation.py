@@ -11,7 +11,13 @@ from pathlib import Path
 import pika
 from pika.exceptions import ChannelClosedByBroker
 
-from tests.broker.protocols.amqp.conftest import Inbox, confirming, count, drained, until
+from tests.broker.protocols.amqp.conftest import (
+    Inbox,
+    confirming,
+    count,
+    drained,
+    process_events_until,
+)
 
 EXPORT = Path(__file__).with_name("export.json")
 BEHAVIOUR = Path(__file__).with_name("behaviour.json")
@@ -153,7 +159,7 @@ def _messages(port: int) -> dict[str, list[str]]:
         method, properties, _ = orders[0]
         worker.basic_publish("", properties.reply_to, b"sorry")
         worker.basic_reject(method.delivery_tag, requeue=False)
-        until(owner, lambda: count(owner, "parked") == 2 == count(owner, "short"))
+        process_events_until(owner, lambda: count(owner, "parked") == 2 == count(owner, "short"))
         found = {name: drained(owner, name) for name in ("parked", "short")}
         found["replies"] = replies.bodies(1)
         with suppress(ChannelClosedByBroker):

@@ -18,8 +18,9 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Unauth
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
 from tests.broker.machine import machine
-from tests.broker.peers.sites import eventually, sites
+from tests.broker.peers.sites import sites
 from tests.broker.service.administration.definitions import installation
+from tests.support.waiting import eventually
 
 __all__ = ["made"]
 
