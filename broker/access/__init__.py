@@ -5,9 +5,10 @@ caller's identity), and decides whether the principal may do an operation on a r
 
 Modules, in reading order:
 
-- `rules`: the permission that each operation requires
-- `acl_rules`: the ACLs that each operation requires
-- `pattern_rules`: which of RabbitMQ's three patterns it requires
+- `rules`: the kinds of rule that an operation has, and resources
+- `operations`: every operation with its rules
+- `acl_rules`: applies the rules for Kafka's ACLs
+- `pattern_rules`: applies those for RabbitMQ's three patterns
 - `decision`: what allows or refuses an operation
 - `control`: identifies callers and authorizes operations
 - `authenticator`: verifies credentials through the providers, and caches the results

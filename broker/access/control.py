@@ -11,17 +11,9 @@ from broker.access import acl_rules, pattern_rules
 from broker.access.authenticator import Authenticator, credentials_of
 from broker.access.authorizer import Authorizer
 from broker.access.decision import AllowedBy, Decision
+from broker.access.operations import RULES
 from broker.access.refusals import Refusals, claim_of
-from broker.access.rules import (
-    DELETES_POLICIES,
-    LOOKUP,
-    METRICS,
-    PEER_OPERATIONS,
-    PROTECTED_POLICIES,
-    RULES,
-    Need,
-    Resource,
-)
+from broker.access.rules import LOOKUP, METRICS, PROTECTED_POLICIES, Need, Resource
 from broker.access.scram_guard import ScramGuard
 from broker.access.signatures import Signatures, Signed
 from broker.access.stored_identity import StoredIdentity
@@ -383,7 +375,8 @@ class AccessControl:
 
     async def decide(self, principal: Principal, operation: str, resource: Resource) -> Decision:
         """Return what allows an operation, or the error that refuses it. Requires `on`."""
-        need = RULES.get(operation, Need.CLUSTER)
+        rules = RULES.get(operation)  # An unlisted HTTP page passes its path as the operation.
+        need = rules.need if rules else Need.CLUSTER
         if need is Need.NOTHING:
             return AllowedBy.ANY_ROLE
         if principal.problem:
@@ -408,7 +401,7 @@ class AccessControl:
                 f"role {role!r} may not read the metrics; they are restricted to superusers and"
                 " the roles given with --metrics-role"
             )
-        is_for_peers = operation in PEER_OPERATIONS and bool(resource.tenant)
+        is_for_peers = rules is not None and rules.for_peers and bool(resource.tenant)
         if need is Need.ROLE:
             return AllowedBy.ANY_ROLE
         if is_for_peers and self._replicates(roles, resource.tenant):
@@ -493,7 +486,7 @@ class AccessControl:
         The option --protect-limits protects the rate and limit policies: only superusers may change
         or remove them.
         """
-        if not self._protect_limits or operation not in DELETES_POLICIES:
+        if not self._protect_limits or not RULES[operation].deletes_policies:
             return None
         assert self._grants_cache is not None
         names = await self._grants_cache.policy_names(

@@ -1,44 +1,26 @@
-"""The pattern that each operation requires, as in RabbitMQ's table of permissions."""
+"""Applies an operation's `PatternRule` to a request, and words the refusals."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import replace
 from shlex import join, quote
 from typing import Final, NamedTuple
 
-from broker.access.rules import CONSUME, GET_SCHEMA, LOOKUP, PRODUCE, STATS, Resource
+from broker.access.operations import RULES
+from broker.access.rules import ANY_PATTERN, Resource
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.api.requests import NotPermitted
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
 from tenants.acl_index import DESCRIBE
-from tenants.pattern_permissions import CONFIGURE, READ, WRITE, matches
+from tenants.pattern_permissions import WRITE, matches
 
 DEFAULT_EXCHANGE: Final = "amq.default"
 """The name by which patterns match the exchange without a name."""
-ANY_PATTERN: Final = "any"
-"""It is enough to have a pattern permission in the namespace, even one that matches nothing."""
-LIST: Final = "exchanges.list"
 
 _SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
-_ON_NAMES: Final[Mapping[str, str]] = {
-    "exchanges.get": ANY_PATTERN,
-    "queues.get": ANY_PATTERN,
-    "exchanges.declare": CONFIGURE,
-    "exchanges.delete": CONFIGURE,
-    "queues.declare": CONFIGURE,
-    "queues.delete": CONFIGURE,
-    PRODUCE: WRITE,
-    "exchanges.bind": READ,
-    "queues.purge": READ,
-    CONSUME: READ,
-}
-_DESCRIBING: Final = frozenset({LOOKUP, STATS, GET_SCHEMA, "topics.get", "schemas.check"})
-_READING: Final = frozenset(
-    {CONSUME, "subscriptions.peek", "subscriptions.stats", "subscriptions.clear_backlog"}
-)
 
 
 class Required(NamedTuple):
@@ -56,22 +38,24 @@ class Required(NamedTuple):
 
 def on_name(operation: str, resource: Resource) -> Required | None:
     """Return what a request for an exchange or a queue requires, or None if no pattern will do."""
-    if operation == LIST:
+    rule = RULES[operation].pattern
+    if rule and rule.is_list:
         return Required(ANY_PATTERN)
-    kind = resource.pattern_kind or _ON_NAMES.get(operation)
+    kind = resource.pattern_kind or (rule.on_name if rule else None)
     return Required(kind, resource.routing_name) if kind and resource.routing_name else None
 
 
 def on_topic(operation: str, resource: Resource, queue: str) -> Required | None:
     """Like `on_name`, for a request for a queue's topic. Its producers use the default exchange."""
-    if resource.acl_operation not in ("", DESCRIBE):
+    rule = RULES[operation].pattern
+    if rule is None or resource.acl_operation not in ("", DESCRIBE):
         return None
-    if operation in _DESCRIBING:
+    if rule.on_topic == ANY_PATTERN:
         return Required(ANY_PATTERN)
-    if operation == PRODUCE:
+    if rule.on_topic == WRITE:
         return Required(WRITE, DEFAULT_EXCHANGE)
-    if operation in _READING and resource.subscription == QUEUE_SUBSCRIPTION:
-        return Required(READ, queue)
+    if rule.on_topic and resource.subscription == QUEUE_SUBSCRIPTION:
+        return Required(rule.on_topic, queue)
     return None
 
 

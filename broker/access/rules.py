@@ -1,11 +1,11 @@
-"""The permission that each operation requires. Unlisted operations require a superuser."""
+"""The kinds of rule that an operation has, and the resource that it acts on."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass, field, fields, replace
-from enum import Enum
-from typing import Final, Self
+from enum import Enum, auto
+from typing import Final, NamedTuple, Self
 
 from magnetar.topic import TopicName, check_name
 from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
@@ -55,143 +55,90 @@ LIMIT_POLICIES: Final = frozenset(
 With --protect-limits, only superusers may change them.
 """
 PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
-DELETES_POLICIES: Final = frozenset({"topics.delete", "namespaces.delete"})
 METRICS: Final = "cluster.metrics"
-SHARE_SETTINGS: Final = "clusters.share_settings"
-SHARE_LAYOUT: Final = "topics.share_layout"
-PEER_OPERATIONS: Final = frozenset(
-    {
-        REPLICATE,
-        SHARE_SETTINGS,
-        LOOKUP,
-        "topics.get",
-        "topics.create",
-        "topics.grow",
-        SHARE_LAYOUT,
-        "topics.list",
-        STATS,
-        "users.list",
-    }
-)
-"""The operations that a peer cluster needs to replicate a tenant and to fail over."""
+ANY_PATTERN: Final = "any"
+"""It is enough to have a pattern permission in the namespace, even one that matches nothing."""
 
-RULES: Final[Mapping[str, Need]] = {
-    "cluster.health": Need.NOTHING,
-    "cluster.get": Need.ROLE,
-    "cluster.diagnose": Need.ROLE,
-    METRICS: Need.ROLE,
-    "cluster.state": Need.CLUSTER,
-    "clusters.change": Need.CLUSTER,
-    SHARE_SETTINGS: Need.CLUSTER,
-    "clusters.failover": Need.CLUSTER,
-    "brokers.drain": Need.CLUSTER,
-    "brokers.move_topic": Need.CLUSTER,
-    "access.list": Need.CLUSTER,
-    "access.refusals": Need.TENANT,
-    "access.revoke": Need.CLUSTER,
-    "tenants.list": Need.CLUSTER,
-    "tenants.get": Need.TENANT,
-    "tenants.create": Need.CLUSTER,
-    "tenants.update": Need.CLUSTER,
-    "tenants.delete": Need.CLUSTER,
-    "namespaces.list": Need.TENANT,
-    "namespaces.get": Need.TENANT,
-    "namespaces.create": Need.TENANT,
-    "namespaces.delete": Need.TENANT,
-    "namespaces.update": Need.TENANT,
-    "permissions.list": Need.TENANT,
-    "permissions.set": Need.TENANT,
-    "acls.list": Need.TENANT,
-    "acls.set": Need.TENANT,
-    "connections.list": Need.TENANT,
-    "connections.close": Need.TENANT,
-    "devices.list": Need.ROLE,  # it has only the topics that allow devices.get
-    "devices.get": Need.TENANT,
-    "devices.close": Need.TENANT,
-    "retained.read": Need.ROLE,  # both then need what an MQTT client would need
-    "retained.delete": Need.ROLE,
-    "users.list": Need.TENANT,
-    "users.set": Need.TENANT,
-    "users.reencrypt": Need.CLUSTER,
-    "users.export": Need.CLUSTER,
-    "policies.get": Need.TENANT,
-    "policies.set": Need.TENANT,
-    SET_RATES: Need.CLUSTER,
-    SET_ISOLATION: Need.CLUSTER,
-    SET_LIMITS: Need.CLUSTER,
-    LOOKUP: Need.USE,
-    WATCH: Need.USE,
-    PRODUCE: Need.PRODUCE,
-    CONSUME: Need.CONSUME,
-    REPLICATE: Need.CLUSTER,
-    "topics.list": Need.USE,
-    "topics.get": Need.USE,
-    STATS: Need.USE,
-    "topics.create": Need.TENANT,
-    "topics.grow": Need.TENANT,
-    "topics.resize": Need.TENANT,
-    SHARE_LAYOUT: Need.CLUSTER,
-    "topics.delete": Need.TENANT,
-    "topics.redrive": Need.CONSUME,
-    "topics.compact": Need.TENANT,
-    "topics.offload": Need.TENANT,
-    "topics.terminate": Need.TENANT,
-    "topics.truncate": Need.TENANT,
-    "topics.operate": Need.CLUSTER,
-    "topics.unload": Need.TENANT,
-    "subscriptions.list": Need.CONSUME,
-    "subscriptions.stats": Need.CONSUME,
-    "subscriptions.create": Need.CONSUME,
-    "subscriptions.delete": Need.CONSUME,
-    "subscriptions.seek": Need.CONSUME,
-    "subscriptions.skip": Need.CONSUME,
-    "subscriptions.replicate": Need.CONSUME,
-    "subscriptions.clear_backlog": Need.CONSUME,
-    "subscriptions.expire": Need.CONSUME,
-    "subscriptions.peek": Need.CONSUME,
-    "groups.list": Need.ROLE,  # it shows the groups that the role may describe
-    "groups.get": Need.CONSUME,
-    "groups.reset": Need.CONSUME,
-    "groups.delete": Need.CONSUME,
-    "messages.get": Need.CONSUME,
-    SEARCH: Need.CONSUME,
-    "messages.trace": Need.CONSUME,
-    "messages.first_ids": Need.USE,
-    "messages.last_ids": Need.USE,
-    GET_SCHEMA: Need.USE,
-    "schemas.check": Need.USE,
-    FIND_SCHEMA: Need.ROLE,  # the registry then checks each subject
-    REGISTER_SCHEMA: Need.PRODUCE,
-    "schemas.configure": Need.TENANT,
-    UPLOAD_SCHEMA: Need.TENANT,
-    "schemas.delete": Need.TENANT,
-    LIST_TRANSACTIONS: Need.ROLE,  # each row then needs STATS on one of its topics
-    ABORT_TRANSACTION: Need.TENANT,
-    "schedule.list": Need.CONSUME,
-    "schedule.count": Need.USE,
-    "schedule.cancel": Need.PRODUCE,
-    "schedule.move": Need.PRODUCE,
-    "exchanges.list": Need.USE,
-    "exchanges.get": Need.USE,
-    "exchanges.declare": Need.USE,
-    "exchanges.bind": Need.CONSUME,
-    "exchanges.delete": Need.CONSUME,  # the permission to publish is needed too
-    "queues.list": Need.ROLE,  # the list then authorizes each namespace
-    "queues.get": Need.USE,
-    "queues.declare": Need.USE,
-    "queues.purge": Need.CONSUME,
-    "queues.delete": Need.CONSUME,
-    "definitions.import": Need.ROLE,  # both then authorize each item
-    "definitions.export": Need.ROLE,
-    "ledgers.list": Need.CLUSTER,
-    "ledgers.adopt": Need.CLUSTER,
-    "ledgers.drop": Need.CLUSTER,
-    "ledgers.take_over": Need.CLUSTER,
-    "backups.list": Need.CLUSTER,
-    "backups.start": Need.CLUSTER,
-    "backups.cancel": Need.CLUSTER,
-    "backups.restore": Need.CLUSTER,
-}
+
+class Scope(Enum):
+    """What a request that names no topic means for the ACLs on topics."""
+
+    ALL_TOPICS = auto()
+    """It reaches every topic of the namespace, so a denial on any of them refuses it."""
+    FILTERED = auto()
+    """It leaves the denied topics out of its result, so no denial refuses it."""
+    NAMESPACE = auto()
+    """It concerns the namespace itself, so these ACLs do not apply."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AclRule:
+    """The operations of Kafka's ACLs that an operation requires."""
+
+    topic: str
+    """The one on the topic, or on the group or transactional id that a request names instead."""
+    group: str | None
+    """The one on the topic's subscription, if any is required."""
+    can_allow: bool
+    """False if ACLs only deny the operation, because it can do more than Kafka's counterpart."""
+    scope: Scope
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PatternRule:
+    """Which of RabbitMQ's three patterns allows an operation. None means that no pattern does."""
+
+    on_name: str | None
+    """The pattern for a request that names an exchange or a queue."""
+    on_topic: str | None
+    """The pattern for a request that names a queue's topic."""
+    is_list: bool
+    """Whether it lists a namespace's exchanges or queues, which any pattern permission allows."""
+
+
+class Internal(Enum):
+    """How an operation that is not `Refused` may use an internal topic."""
+
+    ALLOWED = auto()
+    LOOKS_UP = auto()
+    """It creates a missing topic, so it is refused if a topic that stores state is missing."""
+    MOVES_CURSOR = auto()
+    """It is refused on the subscription that holds the messages of a delayed exchange."""
+    CONSUMES = auto()
+    """It is refused in both of these cases."""
+    ONLY_BROKERS = auto()
+    """Brokers use the same call, so the implementation calls `InternalTopicRules.refuse` itself."""
+
+
+class Refused(NamedTuple):
+    """The rule of an operation that would change an internal topic."""
+
+    action: str
+    """The verb of the error, as in "cannot truncate TOPIC"."""
+    unless_replicated: bool
+    """Whether a peer cluster does this to each topic of a replicated namespace.
+
+    Then it is refused only for reserved names, and only in other namespaces.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rules:
+    """All rules of some operations. No field has a default, so that none can be forgotten."""
+
+    operations: Sequence[str]
+    need: Need
+    acl: AclRule | None
+    """None if ACLs neither allow nor deny them."""
+    pattern: PatternRule | None
+    """None if no pattern permission allows them."""
+    on_internal: Internal | Refused
+    on_exclusive_queue: bool
+    """Whether others may do them to an exclusive queue. False if they show or remove messages."""
+    for_peers: bool
+    """Whether --replication-role allows them, as a peer needs them to replicate or to fail over."""
+    deletes_policies: bool
+    """Whether they delete a resource with its policies, which --protect-limits can refuse."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,7 +155,7 @@ class Resource:
     group: str | None = None
     transactional_id: str | None = None
     acl_operation: str = ""
-    """The ACL operation that this request requires, if it is not the one of `ACL_RULES`."""
+    """The ACL operation that this request requires, if it is not the one of its `AclRule`."""
     is_mqtt_filter: bool = field(default=False, kw_only=True)
     """Whether `topic` stands for an MQTT topic filter. Only then does a grant on one apply."""
     is_kafka_cluster: bool = field(default=False, kw_only=True)
@@ -216,7 +163,7 @@ class Resource:
     routing_name: str = field(default="", kw_only=True)
     """The exchange or queue that the request names, as pattern permissions match it."""
     pattern_kind: str = field(default="", kw_only=True)
-    """The pattern that must match that name, if it is not the one of `pattern_rules`."""
+    """The pattern that must match that name, if it is not the one of its `PatternRule`."""
 
     @classmethod
     def of(cls, name: TopicName, subscription: str = "", *, is_fixed: bool = False) -> Self:

@@ -442,7 +442,7 @@ class Broker:
     async def permit(self, principal: Principal, operation: str, resource: Resource) -> None:
         """Raise Unauthorized unless the principal may do the operation on the resource.
 
-        The requests of all protocols pass through here. `broker.access.rules` lists the operations.
+        The requests of all protocols pass through here. `broker.access.operations` has the rules.
         Raises InvalidTopicName if the operation would change an internal topic, or ConsumerBusy if
         it would take the messages of an exclusive queue.
         """

@@ -41,6 +41,7 @@ INTERNAL_TO_ADMIN = (
     "any_broker",
     "backlog_rows",
     "codec",
+    "methods",
     "policy_text",
     "topology_pages",
     "transport",

@@ -10,15 +10,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
-from broker.access.rules import (
-    CONSUME,
-    LOOKUP,
-    PRODUCE,
-    REGISTER_SCHEMA,
-    SHARE_LAYOUT,
-    UPLOAD_SCHEMA,
-    Resource,
-)
+from broker.access.operations import RULES
+from broker.access.rules import Internal, Refused, Resource
 from broker.api.internal_topics import (
     EXCHANGE_PREFIX,
     QUEUE_SUBSCRIPTION,
@@ -36,24 +29,10 @@ from tenants.resolver import PolicyResolver
 
 TOPOLOGY_TIMEOUT_S: Final = 5.0
 
-_CHANGES: Final = {
-    "topics.truncate": "truncate",
-    "topics.terminate": "terminate",
-    "topics.resize": "resize",
-    UPLOAD_SCHEMA: "add a schema to",
-    REGISTER_SCHEMA: "add a schema to",
-}
-_PEER_CHANGES: Final = {"topics.create": "create", "topics.grow": "grow", SHARE_LAYOUT: "resize"}
-"""What a peer cluster does to each topic of a replicated namespace."""
-_CONSUMING: Final = frozenset(
-    {
-        CONSUME,
-        "subscriptions.delete",
-        "subscriptions.skip",
-        "subscriptions.clear_backlog",
-        "subscriptions.expire",
-        "subscriptions.seek",
-    }
+_REFUSED: Final = frozenset(
+    operation
+    for operation, rules in RULES.items()
+    if isinstance(rules.on_internal, Refused) or rules.on_internal is Internal.ONLY_BROKERS
 )
 _STORAGE_POLICIES: Final = frozenset(
     {
@@ -110,33 +89,37 @@ class InternalTopicRules:
         return found
 
     async def check(self, operation: str, resource: Resource) -> None:
-        """Refuse an operation of `broker.access.rules` that would change an internal topic.
+        """Refuse an operation that would change an internal topic.
 
         Publishing and deleting are left to `refuse`, because brokers do both with the same calls.
         """
         if not may_be_internal(resource.topic):
             return
         name = TopicName.parse(resource.topic)
-        if operation in _CHANGES:
-            await self.refuse(_CHANGES[operation], name)
-        elif operation in _PEER_CHANGES:
+        rule = RULES[operation].on_internal
+        if isinstance(rule, Refused) and not rule.unless_replicated:
+            await self.refuse(rule.action, name)
+        elif isinstance(rule, Refused):
             is_asked_for = operation == "topics.create" and is_offsets_topic(name)
             if is_reserved(name) and not is_asked_for and not await self._is_replicated(name):
-                raise _refusal(_PEER_CHANGES[operation], name)
-        elif operation in (LOOKUP, CONSUME) and stores_state(name):
+                raise _refusal(rule.action, name)
+        elif rule in (Internal.LOOKS_UP, Internal.CONSUMES) and stores_state(name):
             if await self._catalog.find(name) is None:  # or the call would create it
                 raise TopicNotFound(
                     f"{name.full} does not exist, and its name is reserved for an internal topic;"
                     " use another name"
                 )
-        elif operation in _CONSUMING and resource.subscription == QUEUE_SUBSCRIPTION:
+        elif (
+            rule in (Internal.MOVES_CURSOR, Internal.CONSUMES)
+            and resource.subscription == QUEUE_SUBSCRIPTION
+        ):
             await self._refuse_taking(name)
 
     async def refused_operations(self, resource: Resource) -> set[str]:
         """Return the operations that a user interface should not offer for the resource."""
         names = await self.among([resource.topic])
         is_protected = any(TopicName.parse(one).persistent for one in names)
-        return {PRODUCE, "topics.delete", *_CHANGES, *_PEER_CHANGES} if is_protected else set()
+        return set(_REFUSED) if is_protected else set()
 
     async def check_policies(self, name: TopicName, changes: Mapping[str, object]) -> None:
         """Allow an internal topic only the policies that say where it is stored and served.

@@ -15,13 +15,13 @@ from functools import partial
 from typing import Final
 
 from broker.access.context import acting_as
-from broker.access.pattern_rules import ANY_PATTERN, DEFAULT_EXCHANGE
+from broker.access.operations import RULES
+from broker.access.pattern_rules import DEFAULT_EXCHANGE
 from broker.access.rules import (
+    ANY_PATTERN,
     CONSUME,
     PRODUCE,
-    RULES,
     SET_LIMITS,
-    Need,
     Resource,
     namespace_resource,
 )
@@ -90,9 +90,7 @@ RETRY_S: Final = 0.01
 GENERATED_PREFIX: Final = "amq.gen-"
 
 _ONLY_FOR_HOLDER: Final = frozenset(
-    {operation for operation, need in RULES.items() if need is Need.CONSUME}
-    - {"subscriptions.list", "subscriptions.stats", "schedule.list"}
-    | {"topics.truncate", "topics.terminate"}
+    operation for operation, rules in RULES.items() if not rules.on_exclusive_queue
 )
 """The operations that show, take or delete a topic's messages."""
 _REWRITTEN: Final = frozenset(("BCC", "x-death"))

@@ -9,7 +9,8 @@ from aiohttp import web
 
 from broker.access.audit import audited
 from broker.access.control import AccessControl
-from broker.access.rules import RULES, Need, Resource
+from broker.access.operations import RULES
+from broker.access.rules import Need, Resource
 from broker.api.requests import NotPermitted, Principal
 from magnetar.errors import MagnetarError, Unauthorized
 
@@ -72,7 +73,8 @@ def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
         if not page or page.startswith((*REST, CONSOLE, REGISTRY, RABBITMQ)) or access is None:
             return await handler(request)
         operation = OPERATIONS.get(page, page)
-        if RULES.get(operation) is Need.NOTHING:  # must not depend on a provider
+        rules = RULES.get(operation)
+        if rules and rules.need is Need.NOTHING:  # must not depend on a provider
             return await handler(request)
         try:
             principal = await principal_of(access, request)

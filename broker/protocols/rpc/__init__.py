@@ -19,7 +19,7 @@ Modules, in reading order:
 - `client_addresses`: chooses which of a broker's addresses a client is given
 - `credentials`, `renewal_service`: the credentials of calls, and their renewal
 - `connections`: groups streams into entries of the register of connections
-- `operations`: maps each gRPC method to its access rule
+- `operations`: the operation of each gRPC method outside `Admin`
 - `messaging_service`: the `Messaging` service, with plain messages for any language
 - `administration`: the `Admin` service
 - `standard_services`: gRPC health checks and reflection

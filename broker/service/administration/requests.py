@@ -153,7 +153,7 @@ class Administration:
 
         Args:
             principal: The authenticated caller.
-            operation: A key of `broker.access.rules.RULES`. The body must do only this operation.
+            operation: A key of `broker.access.operations.RULES`. The body must do nothing else.
             resource: The target of the operation. Pass a coroutine function to parse it from the
                 request under the call limit and the timeout.
             audit: The entry for the audit log, or None if the request changes nothing. Pass a

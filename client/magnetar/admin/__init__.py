@@ -34,6 +34,7 @@ Modules:
 - `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.
 - `pages`: selects a page of a list.
 - `sync`: the blocking version of the API.
+- `methods`: how each gRPC method is authorized, retried and audited.
 - `transport`: the interface that carries a call to a broker.
 - `any_broker`: implements that interface by trying each broker in turn.
 - `codec`: converts between result types and protobuf messages.

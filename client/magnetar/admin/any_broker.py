@@ -6,7 +6,8 @@ from functools import partial
 
 from google.protobuf.message import Message
 
-from magnetar.admin.transport import REPEATABLE, SERVICE
+from magnetar.admin.methods import METHODS
+from magnetar.admin.transport import SERVICE
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.links.attempts import Attempts
 from magnetar.links.connection import Connections
@@ -65,7 +66,7 @@ class AnyBroker:
         may_repeat = True
         try:
             async with connections.any_broker(listed) as (address, channel):
-                may_repeat = method in REPEATABLE
+                may_repeat = METHODS[method].is_repeatable
                 timeout_s = attempts.limit_s(connections.settings.operation_timeout_s)
                 reply = connections.call_on(
                     channel, address, f"/{SERVICE}/{method}", frame, timeout_s
@@ -85,7 +86,7 @@ class AnyBroker:
         # Every reply has its error in the first field.
         reported = pb.DoneReply.FromString(response).error
         again = reported.code == broker_pb2.NOT_OWNER or (
-            reported.code == broker_pb2.UNAVAILABLE and method in REPEATABLE
+            reported.code == broker_pb2.UNAVAILABLE and METHODS[method].is_repeatable
         )
         if again:
             connections.brokers.failed(address)

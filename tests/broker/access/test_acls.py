@@ -8,9 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from broker.access.acl_rules import ACL_RULES
 from broker.access.control import AccessControl
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE, RULES, STATS, Need, Resource
+from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
 from broker.api.requests import NotPermitted, Principal
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.enums import AccessControlMode
@@ -74,11 +73,6 @@ async def acls(session):
 async def control(session, acls):
     yield (made := AccessControl(AccessControlMode.ENFORCE, ["root"], None, GrantCache(session)))
     made.stop()
-
-
-def test_every_operation_that_a_tenant_can_permit_is_mapped():
-    outside = Need.NOTHING, Need.ROLE, Need.CLUSTER
-    assert {*ACL_RULES} == {name for name, need in RULES.items() if need not in outside}
 
 
 @pytest.mark.parametrize(

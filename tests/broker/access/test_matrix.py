@@ -16,12 +16,13 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 from yarl import URL
 
-from broker.access.rules import RULES
+from broker.access.operations import RULES
 from broker.node import BrokerNode
 from broker.protocols.http.credentials import OPERATIONS as PAGES
 from broker.protocols.http.rabbitmq.routes import ROUTES as RABBITMQ_ROUTES
 from broker.protocols.http.rest.routes import ROUTES
 from broker.protocols.rpc.operations import OPERATIONS
+from magnetar.admin.methods import METHODS
 from magnetar.errors import InvalidArgument
 from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
@@ -125,7 +126,8 @@ async def test_every_rpc(node: BrokerNode) -> None:
             frame = await call(request_of(method, tenant), metadata=(*headers(role).items(),))
             error = GetMessageClass(method.output_type).FromString(frame).error
 
-            case, operation = (method.name, role, tenant), OPERATIONS[method.name]
+            case = (method.name, role, tenant)
+            operation = OPERATIONS.get(method.name) or METHODS[method.name].operation
             if expected(role, operation, tenant == "shop"):
                 assert error.message == f"permitted {operation}", case
             else:

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from broker.access.control import AccessControl
-from broker.access.rules import CONSUME, PRODUCE, RULES, Need, Resource
+from broker.access.operations import RULES, by_operation
+from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.requests import SYSTEM, NotPermitted, Principal
 from broker.protocols.http.credentials import OPERATIONS as PAGES
 from broker.protocols.http.rest.routes import ROUTES
 from broker.protocols.rpc.operations import OPERATIONS
+from magnetar.admin.methods import METHODS
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
 from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2
@@ -37,8 +41,20 @@ def test_every_call_and_route_has_a_rule() -> None:
     assert len(methods) > 40
     assert len(routes) > 30
 
-    assert methods == {*OPERATIONS}
+    assert sorted(methods) == sorted([*OPERATIONS, *METHODS])
+    assert {method.operation for method in METHODS.values()} <= {*RULES}
     assert {*OPERATIONS.values(), *routes, *PAGES.values()} <= {*RULES}
+
+
+def test_an_operation_cannot_be_declared_twice() -> None:
+    with pytest.raises(ValueError, match=f"'{PRODUCE}' is declared twice"):
+        by_operation(RULES[PRODUCE], replace(RULES[CONSUME], operations=[CONSUME, PRODUCE]))
+
+
+def test_a_route_cannot_name_an_unknown_operation() -> None:
+    route = next(route for routes in ROUTES.values() for route in routes)
+    with pytest.raises(ValueError, match="unknown operation 'misspelled'"):
+        replace(route, operation="misspelled")
 
 
 @pytest.mark.parametrize(
@@ -92,9 +108,8 @@ async def test_a_role_may_do_what_it_was_granted(
             with pytest.raises(NotPermitted, match=f"role '{role}' .*(grant|--superuser)"):
                 await access.check(Principal("peer", role), operation, what)
         await access.check(SYSTEM, operation, what)
-        if RULES.get(operation) is not Need.NOTHING:
-            with pytest.raises(Unauthorized, match="who are you"):
-                await access.check(Principal("peer", problem="who are you"), operation, what)
+        with pytest.raises(Unauthorized, match="who are you"):
+            await access.check(Principal("peer", problem="who are you"), operation, what)
     finally:
         book.stop()
         await session.close()

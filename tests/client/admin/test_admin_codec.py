@@ -27,6 +27,7 @@ from magnetar.admin.codec import (
     where_message,
     where_of,
 )
+from magnetar.admin.methods import METHODS, Audit, Effect
 from magnetar.admin.schedule_values import ScheduledMessage, SchedulePage
 from magnetar.admin.topic_values import (
     Blocked,
@@ -39,7 +40,6 @@ from magnetar.admin.topic_values import (
     TopicStats,
     Traffic,
 )
-from magnetar.admin.transport import READS
 from magnetar.admin.values import EffectivePolicy, NamespaceInfo
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument
@@ -205,6 +205,7 @@ def test_every_reply_has_its_error_in_the_first_field() -> None:
 
 def test_what_only_reads_is_known_by_its_name() -> None:
     names = {method.name for method in pb.DESCRIPTOR.services_by_name["Admin"].methods}
+    reads = {name for name in names if METHODS[name].effect is Effect.READ}
 
-    assert names >= READS
-    assert {name for name in names if name.startswith(("List", "Get", "Count", "Peek"))} <= READS
+    assert {METHODS[name].audit for name in reads} == {Audit.NO}
+    assert {name for name in names if name.startswith(("List", "Get", "Count", "Peek"))} <= reads

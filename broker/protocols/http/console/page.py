@@ -104,7 +104,7 @@ class Page:
 
     name: str
     operation: str
-    """The operation to authorize, as a key of `broker.access.rules.RULES`."""
+    """The operation to authorize, as a key of `broker.access.operations.RULES`."""
     handler: Callable[[Call], Awaitable[Values]]
     scope: tuple[str, ...] = ()
     """The query parameters that name the resource to authorize."""

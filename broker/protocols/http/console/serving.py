@@ -15,7 +15,8 @@ from zlib import crc32
 
 from aiohttp import web
 
-from broker.access.rules import RULES, Resource
+from broker.access.operations import RULES
+from broker.access.rules import Resource
 from broker.api.requests import LoginOutdated, NotPermitted, NotServing, Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.console.addresses import requested_address

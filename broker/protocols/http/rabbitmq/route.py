@@ -154,7 +154,7 @@ class Route(NamedTuple):
     method: str
     path: str
     operation: str
-    """The key of `broker.access.rules.RULES` that the caller needs on the `resource`."""
+    """The key of `broker.access.operations.RULES` that the caller needs on the `resource`."""
     handler: Callable[[Call], Awaitable[object]]
     resource: Callable[[Path, Principal], Resource] = in_namespace
     audits_body: bool = True

@@ -8,6 +8,7 @@ from http import HTTPStatus
 from inspect import get_annotations
 from typing import Any, Final, Literal, TypeVar
 
+from broker.access.operations import check_declared
 from broker.api.requests import Principal
 from broker.protocols.http.credentials import MESSAGING
 from broker.protocols.http.rest.path_parts import topic_of
@@ -61,7 +62,7 @@ class Route:
     method: Method
     path: str
     operation: str
-    """The operation to authorize, as a key of `broker.access.rules.RULES`."""
+    """The operation to authorize, as a key of `broker.access.operations.RULES`."""
     summary: str
     handler: Callable[[Call], Awaitable[object]] | Callable[[MessagingCall], Awaitable[object]]
     response: Any = None
@@ -83,6 +84,9 @@ class Route:
     """A function that returns the subscription to authorize, given the query and the body."""
     is_audited: bool | None = None
     """By default, all methods but GET are. A publish is not, and a GET of password hashes is."""
+
+    def __post_init__(self) -> None:
+        check_declared(self.operation)
 
     @property
     def is_messaging(self) -> bool:

@@ -12,6 +12,7 @@ import grpc
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 
+from broker.access.operations import check_declared
 from broker.access.rules import Resource
 from broker.api.requests import NotServing
 from broker.protocols.rpc.administration.access_calls import AccessCalls
@@ -37,7 +38,6 @@ from broker.protocols.rpc.administration.transaction_calls import TransactionCal
 from broker.protocols.rpc.administration.unclaimed_calls import UnclaimedCalls
 from broker.protocols.rpc.administration.user_calls import UserCalls
 from broker.protocols.rpc.credentials import principal_of
-from broker.protocols.rpc.operations import OPERATIONS
 from broker.protocols.rpc.stream_codec import error_of
 from broker.protocols.rpc.stream_writer import Context
 from broker.service.administration.limits import REQUEST_BYTES, REQUEST_ITEMS
@@ -45,7 +45,8 @@ from broker.service.administration.queues.exchanges import routing_resource
 from broker.service.administration.requests import Administration, AuditEntry
 from broker.service.broker import Broker
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
-from magnetar.admin.transport import READS, SERVICE
+from magnetar.admin.methods import METHODS, Audit, Lists
+from magnetar.admin.transport import SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2, broker_pb2
 
@@ -77,29 +78,6 @@ CALL_GROUPS = (
 
 SHOWN_CHARACTERS = 500
 """Requests are truncated to this length in the log."""
-UNAUDITED = frozenset(
-    {
-        "ShareSettings",
-        "PrepareOperation",
-        "ApplyOperation",
-        "GetReachedEpoch",
-        "TakeOverTopic",
-        "TakeOverTopics",
-        "MirrorOffsets",
-        "PositionShareGroup",
-        "StepTransaction",
-        "StepBackup",
-        "DecideScheduled",
-        "PublishToExchange",
-    }
-)
-"""The methods that change state but get no entry of their own in the audit log.
-
-ShareSettings logs its changes itself. PrepareOperation, ApplyOperation, PositionShareGroup and
-StepBackup are steps of calls that are already audited. TakeOverTopic and TakeOverTopics are steps
-of a lookup. MirrorOffsets and StepTransaction are steps of a commit. PublishToExchange and
-DecideScheduled are left out like every publish.
-"""
 SECRET_FIELDS = frozenset(
     {
         "magnetar.v1.PeerRequest.token",
@@ -115,11 +93,6 @@ SHOWN_ITEMS = 100
 """The maximum number of items of a request's list to format for the log.
 
 Further items would never be visible, because the logged text is truncated to `SHOWN_CHARACTERS`.
-"""
-LONG_LISTS = UNAUDITED | {"AdoptLedgers", "DropLedgers"}
-"""The methods that are exempt from the limit on the length of lists in a request.
-
-Their lists grow with the size of the cluster. The limit on the request's size still applies.
 """
 
 _log = logging.getLogger(__name__)
@@ -144,6 +117,8 @@ class AdminService:
 
     def _handler(self, method: MethodDescriptor) -> Any:
         name = method.name
+        operation = METHODS[name].operation
+        check_declared(operation)
         request_type = getattr(admin_pb2, method.input_type.name)
         reply_type = getattr(admin_pb2, method.output_type.name)
         (group,) = (one for one in CALL_GROUPS if hasattr(one, name))
@@ -157,7 +132,7 @@ class AdminService:
                     await self._broker.permit(principal, "cluster.get", Resource())
                 async with self._administration.request(
                     principal,
-                    OPERATIONS[name],
+                    operation,
                     call.parse,
                     audit=call.check_and_describe,
                     timeout_s=context.time_remaining(),
@@ -199,9 +174,10 @@ class _Call:
 
         Return None if the method is not audited.
         """
-        if self._method not in LONG_LISTS:
+        method = METHODS[self._method]
+        if method.lists is Lists.SHORT:
             _check_lengths(self.request)
-        if self._method in READS or self._method in UNAUDITED:
+        if method.audit is Audit.NO:
             return None
         if getattr(self.request, "dry_run", False):
             return None

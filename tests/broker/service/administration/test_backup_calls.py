@@ -8,7 +8,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from ledger.backup.participant import CutRequest, CutResponse, CutStep
-from magnetar.admin.transport import REPEATABLE, invoke
+from magnetar.admin.methods import METHODS
+from magnetar.admin.transport import invoke
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -87,7 +88,7 @@ async def test_a_backup_is_started_at_one_broker_and_shown_and_cancelled_at_anot
 @pytest.mark.extended
 async def test_only_brokers_send_steps_and_large_responses_fit_or_are_refused(nodes, monkeypatch):
     first, second, _ = nodes
-    assert "StepBackup" not in REPEATABLE
+    assert not METHODS["StepBackup"].is_repeatable
     async with client(second, "root") as root:
         request = pb.StepBackupRequest(cut_id="c", step=CutStep.TRACK)
         with pytest.raises(Unauthorized, match="only brokers"):
