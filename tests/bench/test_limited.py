@@ -14,8 +14,8 @@ from bench.scale_out import count_moved
 from ledger.quorum import Quorums
 from magnetar import Client
 from metadata.ledgers import Fragment
-from tests.broker.machine import machine
 from tests.ledger.cluster import cluster
+from tests.support.cluster import InProcessCluster
 
 
 def write(root: Path, files: dict[str, str]) -> None:
@@ -56,7 +56,7 @@ def test_a_group_that_cannot_be_created_is_explained(tmp_path) -> None:
 
 async def test_a_confirmed_message_that_is_not_stored_counts_as_lost() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):

@@ -3,38 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import replace
-from types import SimpleNamespace
+from functools import partial
 from uuid import uuid4
 
 import pytest
 
-from bookie.node import BookieNode
-from bookie.settings import BookieSettings
 from ledger.backup.participant import CutStep
 from ledger.backup.verification import Verification
 from magnetar import AuthenticationToken
 from magnetar.errors import AlreadyClosed
-from magnetar.ids import BookieId
-from magnetar.runtime.clock import SystemClock
 from metadata.backups import BackupState, DeferredLedgers
-from metadata.cluster import initialize_cluster
-from metadata.embedded.store import EmbeddedStore
 from metadata.zookeeper.store import ZooKeeperStore
-from serverlib.runtime.tcp import TcpNetwork
-from tests.bookie.harness import LIMITS
-from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.backing_up import BACKUP_LIMITS, ended, restore
-from tests.broker.machine import Machine
 from tests.broker.test_backups import backlog
 from tests.broker.tls_clients import client, topic_of
 from tests.broker.world import world
 from tests.certificates import Authority
 from tests.memory_objects import MemoryObjects
-from tests.sim.memory_index import MemoryIndex
+from tests.support.cluster import InProcessCluster
 from tests.zookeeper_server import zookeeper
 
 __all__ = ["zookeeper"]
@@ -44,14 +33,17 @@ pytestmark = pytest.mark.extended
 class Site:
     """Three brokers with a topic each, and a client that knows which messages are confirmed."""
 
-    def __init__(self, stack, open_session, tls):
-        self._stack, self._open_session, self._tls = stack, open_session, tls
-        self.store, self.sessions, self.confirmed = MemoryObjects(), {}, {}
+    def __init__(self, stack, cluster, tls):
+        self._stack = stack
+        self._cluster = cluster
+        self._tls = tls
+        self.store = MemoryObjects()
+        self.sessions = cluster.sessions
+        self.confirmed = {}
 
     async def broker(self, name):
-        session = self.sessions[name] = await self._open_session()
         limits = replace(BACKUP_LIMITS, max_pause_s=2, retry_delay_s=0.05)
-        started = Machine(SimpleNamespace(open_session=lambda: session)).broker(
+        started = self._cluster.broker(
             name, access=access(), tls=self._tls, object_store=self.store, backup=limits
         )
         self._stack.enter_context(suppress(AlreadyClosed))  # if it was killed
@@ -114,26 +106,12 @@ class Site:
 async def site(request, tmp_path, monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     async with AsyncExitStack() as stack:
-        embedded, chroot = EmbeddedStore.open(None), f"/backups-{uuid4().hex}"
-        stack.push_async_callback(embedded.close)
-        server = request.getfixturevalue("zookeeper") if request.param == "zookeeper" else None
-
-        async def open_session():
-            if server is None:
-                return embedded.open_session()
-            return await ZooKeeperStore.connect(server.address, chroot, 20.0)
-
-        session, clock = await open_session(), SystemClock()
-        stack.push_async_callback(session.close)
-        await initialize_cluster(session, random_bytes=random.Random(1).randbytes, clock=clock)
-        bookie = BookieNode(
-            BookieSettings(BookieId("k1"), limits=LIMITS),
-            *(session, TcpNetwork(), MemoryDisk(), MemoryIndex(), clock, random.Random(2)),
-            on_fatal=lambda _error: None,
-        )
-        await bookie.start()
-        stack.push_async_callback(bookie.stop)
-        made = Site(stack, open_session, Authority(tmp_path).issue("broker"))
+        connect = None
+        if request.param == "zookeeper":
+            address = request.getfixturevalue("zookeeper").address
+            connect = partial(ZooKeeperStore.connect, address, f"/backups-{uuid4().hex}", 20.0)
+        cluster = await stack.enter_async_context(InProcessCluster(connect=connect))
+        made = Site(stack, cluster, Authority(tmp_path).issue("broker"))
         await made.start()
         yield made
 

@@ -18,10 +18,10 @@ from ledger.state_log import StateLog
 from ledger.state_tail import FIRST_READ_ENTRIES, USUAL_READ_ENTRIES
 from magnetar import Client
 from metadata.levels import LEVEL
-from tests.broker.machine import machine
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.world import Publisher, Subscriber, position_of, settle, world
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 HISTORY = 20
@@ -128,7 +128,7 @@ async def test_ten_times_the_history_is_not_more_to_replay(kind, monkeypatch, en
 
     monkeypatch.setattr(StateLog, "append", measured)
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker(
             "b1",
             limits=LIMITS,
@@ -154,7 +154,7 @@ async def test_ten_times_the_history_is_not_more_to_replay(kind, monkeypatch, en
 
 async def test_ten_times_the_cancelled_delayed_messages_are_not_more_to_replay(entries_read):
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", limits=replace(LIMITS, maintenance_interval_s=3_600)) as node,
         Client(f"magnetar://{node.address}") as client,
     ):

@@ -12,12 +12,12 @@ from magnetar import Client, InitialPosition
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
 from serverlib.runtime.tcp import TcpNetwork
-from tests.broker.machine import ANY_PORT, machine
+from tests.support.cluster import ANY_PORT, InProcessCluster
 
 
 async def test_messages_outlive_a_graceful_restart() -> None:
     payloads = [b"%d" % number for number in range(2_000)]
-    async with machine() as made:
+    async with InProcessCluster() as made:
         async with made.broker("b1") as node, Client(f"magnetar://{node.address}") as client:
             producer = await client.create_producer("orders", "p")
             consumer = await client.subscribe("orders", "s")
@@ -37,7 +37,7 @@ async def test_messages_outlive_a_graceful_restart() -> None:
 
 
 async def test_a_broker_that_starts_says_that_it_does_not_serve() -> None:
-    async with machine() as made, aiohttp.ClientSession() as http:
+    async with InProcessCluster() as made, aiohttp.ClientSession() as http:
         session = made.store.open_session()
         node = BrokerNode(
             BrokerSettings(BrokerId("b1"), listen=ANY_PORT, admin_listen=ANY_PORT),
@@ -56,7 +56,11 @@ async def test_a_broker_that_starts_says_that_it_does_not_serve() -> None:
 
 
 async def test_health_and_metrics() -> None:
-    async with machine() as made, made.broker("b1") as node, aiohttp.ClientSession() as http:
+    async with (
+        InProcessCluster() as made,
+        made.broker("b1") as node,
+        aiohttp.ClientSession() as http,
+    ):
         async with Client(f"magnetar://{node.address}") as client:
             await (await client.create_producer("orders")).send(b"x")
             base = f"http://{node.admin_address}"

@@ -12,16 +12,14 @@ from types import FrameType
 
 import pytest
 
-from broker.settings import BrokerLimits
 from tests.broker.protocols.pulsar.raw import connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 
 ROOT = Path(__file__).parents[2]
 PRODUCERS = 40
 ROUNDS = 5
-WITHOUT_MAINTENANCE = Options(limits=BrokerLimits(maintenance_interval_s=3_600))
 
 
 async def calls_per_message(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
@@ -55,7 +53,7 @@ def total(calls: Counter[str], *prefixes: str) -> float:
 
 @pytest.mark.extended
 async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
-    cluster = EmbeddedCluster(tmp_path, WITHOUT_MAINTENANCE)
+    cluster = ClusterOnDisk(tmp_path)
     async with cluster, client_of(cluster) as client:
         producers = [await client.create_producer("orders") for _ in range(PRODUCERS)]
 

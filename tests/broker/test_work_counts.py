@@ -8,24 +8,22 @@ from collections import Counter
 import pytest
 
 from bookie.server import _ServerLink
-from broker.settings import BrokerLimits
 from ledger.quorum import Quorums
 from magnetar.links.stream import Stream
 from magnetar.receiving.collecting import AcknowledgementGrouper
 from metadata.embedded.store import EmbeddedSession
 from metadata.paths import NEXT_LEDGER
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 
 PARTITIONS = 100
 KEYS = [f"key-{number}" for number in range(1_000)]
-WITHOUT_MAINTENANCE = Options(limits=BrokerLimits(maintenance_interval_s=3_600))
 
 
 @pytest.fixture
 async def counted(tmp_path, monkeypatch):
     """Yield a cluster with one running broker, and the counts of its work."""
-    counts, cluster = Counter(), EmbeddedCluster(tmp_path, WITHOUT_MAINTENANCE)
+    counts, cluster = Counter(), ClusterOnDisk(tmp_path)
 
     def count(kind, method, name, applies):
         original = getattr(kind, method)
@@ -37,7 +35,7 @@ async def counted(tmp_path, monkeypatch):
         monkeypatch.setattr(kind, method, counting)
 
     def by_broker(session, path):
-        is_broker = any(session is cluster._sessions.get(name) for name in cluster.broker_names)
+        is_broker = any(session is cluster.sessions.get(name) for name in cluster.broker_names)
         return is_broker and path.startswith(("/topics", "/ledgers", "/policies"))
 
     count(Stream, "write", "client frames", lambda _, frame: frame)

@@ -13,10 +13,10 @@ from broker.node import BrokerNode
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.topic_values import OffloadStats
 from magnetar.message_id import MessageId
-from tests.broker.machine import Machine, machine
 from tests.broker.offloading import OFFLOAD_LIMITS, offloaded
 from tests.broker.protocols.http.rest.world import Rest, enforced, token_of
 from tests.memory_objects import MemoryObjects
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 ORDERS = "persistent://shop/sales/orders"
@@ -25,7 +25,7 @@ PAYLOAD = bytes(range(200))
 
 @dataclass
 class Tiers:
-    made: Machine
+    made: InProcessCluster
     node: BrokerNode
     objects: MemoryObjects
     root: Client
@@ -69,7 +69,7 @@ class Tiers:
 @asynccontextmanager
 async def tiers(folder: Path, has_store: bool = True, **settings) -> AsyncIterator[Tiers]:
     objects, settings = MemoryObjects(), {"offload": OFFLOAD_LIMITS, **settings}
-    async with machine() as made, AsyncExitStack() as stack:
+    async with InProcessCluster() as made, AsyncExitStack() as stack:
         store = objects if has_store else None
         node = await stack.enter_async_context(
             made.broker("b1", access=enforced(folder), object_store=store, **settings)

@@ -3,33 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
 from bookie.node import BookieNode
-from bookie.settings import BookieSettings
 from broker.node import BrokerNode
-from broker.settings import BrokerSettings
 from magnetar import Client, InitialPosition
-from magnetar.ids import BookieId, BrokerId
-from magnetar.runtime.clock import SystemClock
+from magnetar.ids import BookieId
 from magnetar.runtime.network import Address
 from magnetar.sending.producer import Producer
-from metadata.cluster import initialize_cluster, read_cluster
-from metadata.embedded.store import EmbeddedStore
+from metadata.cluster import read_cluster
 from metadata.served.client import MetadataServer
 from serverlib.runtime.tcp import TcpNetwork
-from tenants.policies import TopicPolicies
-from tests.bookie.harness import LIMITS
-from tests.bookie.memory_disk import MemoryDisk
-from tests.sim.memory_index import MemoryIndex
+from tests.support.cluster import ANY_PORT, InProcessCluster
 from tests.support.waiting import eventually
 
-ANY_PORT = Address("127.0.0.1", 0)
 BOOKIE = BookieId("bookie-1")
-POLICIES = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
 TIMEOUT_S = 60.0
 
 
@@ -100,40 +90,14 @@ class GoodStream:
 @asynccontextmanager
 async def nodes() -> AsyncIterator[Nodes]:
     """Run a cluster that stores one copy of each entry."""
-    embedded, network, clock = EmbeddedStore.open(None), TcpNetwork(), SystemClock()
-    session = embedded.open_session()
-    chance = random.Random(1)
-    await initialize_cluster(session, random_bytes=chance.randbytes, clock=clock)
-    key = (await read_cluster(session)).cluster_key
-    served = MetadataServer(embedded, network)
-    bookie = BookieNode(
-        BookieSettings(BOOKIE, listen=ANY_PORT, limits=LIMITS),
-        session,
-        network,
-        MemoryDisk(),
-        MemoryIndex(),
-        clock,
-        chance,
-        on_fatal=lambda _: None,
-    )
-    broker = BrokerNode(
-        BrokerSettings(broker_id=BrokerId("b1"), listen=ANY_PORT),
-        session,
-        network,
-        clock,
-        chance,
-        defaults=POLICIES,
-    )
-    try:
-        metadata = await served.start(ANY_PORT)
-        await bookie.start()
-        await broker.start()
-        yield Nodes(bookie, broker, metadata, key)
-    finally:
-        await broker.stop()
-        await bookie.stop()
-        await served.stop()
-        await embedded.close()
+    async with InProcessCluster(bookies=[BOOKIE], brokers=["b1"], admin_listen=None) as cluster:
+        key = (await read_cluster(cluster.sessions["b1"])).cluster_key
+        served = MetadataServer(cluster.store, TcpNetwork())
+        try:
+            metadata = await served.start(ANY_PORT)
+            yield Nodes(cluster.bookies[BOOKIE], cluster.brokers["b1"], metadata, key)
+        finally:
+            await served.stop()
 
 
 @asynccontextmanager

@@ -13,12 +13,10 @@ from aiohttp import ClientSession
 from demo.cluster import ProcessCluster
 from demo.ports import LOOPBACK
 from tests.features.cluster import FeatureCluster
-from tests.features.embedded_cluster import (
-    EmbeddedCluster,
-    Options,
-    folder_bytes,
-    resident_bytes_of,
+from tests.support.cluster import (
+    ClusterOnDisk,
 )
+from tests.support.sizes import folder_bytes, resident_bytes_of
 from tests.zookeeper_server import running_zookeeper
 
 SESSION_TIMEOUT_S = 4.0
@@ -100,9 +98,9 @@ def processes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
 
 
 @pytest.fixture
-def options() -> Options:
-    """Return the options of the embedded cluster. A test module may override this fixture."""
-    return Options()
+def options() -> dict:
+    """Return the arguments of `ClusterOnDisk`. A test module may override this fixture."""
+    return {}
 
 
 @pytest.fixture(
@@ -112,10 +110,10 @@ def options() -> Options:
     ]
 )
 async def cluster(
-    request: pytest.FixtureRequest, tmp_path: Path, options: Options
+    request: pytest.FixtureRequest, tmp_path: Path, options: dict
 ) -> AsyncIterator[FeatureCluster]:
     if request.param == "embedded":
-        async with EmbeddedCluster(tmp_path, options) as embedded:
+        async with ClusterOnDisk(tmp_path, **options) as embedded:
             yield embedded
     else:
         found: Processes = request.getfixturevalue("processes")

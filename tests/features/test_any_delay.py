@@ -11,17 +11,15 @@ from magnetar import Client, InitialPosition
 from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import SystemClock
 from tests.features.cluster import FeatureCluster, client_of
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 
 YEAR_MS = 365 * 24 * 3_600_000
 QUIET_MS = 500
 
 
-async def test_ten_years_ahead_and_not_a_second_sooner(
-    tmp_path: Path, options: Options, topic: str
-) -> None:
+async def test_ten_years_ahead_and_not_a_second_sooner(tmp_path: Path, topic: str) -> None:
     async with (
-        EmbeddedCluster(tmp_path, options) as cluster,
+        ClusterOnDisk(tmp_path) as cluster,
         Client(cluster.service_url, clock=cluster.clock) as client,
     ):
         consumer = await client.subscribe(topic, "s", initial_position=InitialPosition.Earliest)

@@ -7,10 +7,16 @@ import time
 
 import pytest
 
+from broker.settings import BrokerLimits
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
 MESSAGES, SPREAD_MS = 500, 2_000
+
+
+@pytest.fixture
+def options() -> dict:
+    return {"limits": BrokerLimits(schedule_scan_interval_s=1)}
 
 
 def now_ms() -> int:

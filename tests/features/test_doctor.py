@@ -11,12 +11,13 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner, Result
 
+from broker.settings import BrokerLimits
 from magnetar import Client, ConsumerType, DeadLetterPolicy, ProducerAccessMode
 from magnetar.cli.app import app
 from magnetar.errors import MagnetarError
 from tests.broker.topic.replication.clusters import clusters
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import BOOKIES, EmbeddedCluster
+from tests.support.cluster import BOOKIES, ClusterOnDisk
 from tests.support.waiting import eventually
 
 TOPIC = "orders"
@@ -60,7 +61,7 @@ def parse(words: list[str]) -> None:
 
 @dataclass
 class Site:
-    cluster: EmbeddedCluster
+    cluster: ClusterOnDisk
     client: Client
     unfinished: list = field(default_factory=list)
 
@@ -82,7 +83,7 @@ class Site:
 
 @pytest.fixture
 async def site(tmp_path) -> AsyncIterator[Site]:
-    async with EmbeddedCluster(tmp_path) as cluster:
+    async with ClusterOnDisk(tmp_path, limits=BrokerLimits(maintenance_interval_s=0.5)) as cluster:
         client = client_of(cluster)
         await client.admin.topics.create(TOPIC)
         made = Site(cluster, client)

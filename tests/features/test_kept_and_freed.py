@@ -14,7 +14,6 @@ from broker.settings import BrokerLimits
 from magnetar import Client, InitialPosition
 from magnetar.ids import BookieId
 from tests.features.cluster import FeatureCluster, client_of
-from tests.features.embedded_cluster import Options
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.timeout(240)
@@ -48,8 +47,8 @@ FULL = Size(400 * MIB, 4 * MIB, BookieLimits().file_bytes)
 
 
 @pytest.fixture
-def options() -> Options:
-    return Options(
+def options() -> dict:
+    return dict(
         limits=BrokerLimits(maintenance_interval_s=0.5),
         bookie=BookieSettings(
             BookieId("any"),

@@ -6,7 +6,6 @@ files to 1.3 times that plus one file.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ from magnetar.ids import BookieId
 from magnetar.topic import TopicName
 from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 from tests.support.waiting import eventually
 
 KIB, MIB = 1 << 10, 1 << 20
@@ -32,7 +31,7 @@ STATE_BYTES = 128 * KIB
 """What a topic remembers beside its messages: subscriptions, producers."""
 
 FILE_BYTES, LEDGER_BYTES = 512 * KIB, 256 * KIB
-SMALL = Options(
+SMALL = dict(
     policies=TopicPolicies(
         max_ledger_bytes=LEDGER_BYTES, roll_consumed_bytes=128 * KIB, roll_consumed_idle_ms=100
     ),
@@ -46,12 +45,12 @@ SMALL = Options(
 )
 
 
-def live_bytes(cluster: EmbeddedCluster) -> dict[str, int]:
+def live_bytes(cluster: ClusterOnDisk) -> dict[str, int]:
     """Of ledgers that are not deleted, on each bookie, with what a record costs beside its body."""
     return {name: node.storage.files.usage.total_bytes for name, node in cluster.bookies.items()}
 
 
-def within(cluster: EmbeddedCluster, kept_bytes: int, ledger_bytes: int, file_bytes: int) -> bool:
+def within(cluster: ClusterOnDisk, kept_bytes: int, ledger_bytes: int, file_bytes: int) -> bool:
     """Live bytes are what is to be kept and one ledger; files 1.3 times that and one file."""
     live, files = live_bytes(cluster), cluster.bookie_bytes()
     allowed = (kept_bytes + ledger_bytes) * 1.05  # the headers of records
@@ -81,7 +80,7 @@ async def consume_all(client: Client, topic: str, messages: int) -> None:
 
 @pytest.mark.extended
 async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) -> None:
-    async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
+    async with ClusterOnDisk(tmp_path, **SMALL) as cluster, Client(cluster.service_url) as client:
         # What no subscription wants may go while the rest is still being published.
         await (await client.subscribe("orders", "s")).close()
         await publish(client, "orders", 6 * MIB)
@@ -98,11 +97,13 @@ async def test_a_consumed_topic_leaves_nothing_on_the_bookies(tmp_path: Path) ->
 @pytest.mark.extended
 async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
     kept_bytes = MIB
-    options = replace(
+    options = dict(
         SMALL,
-        policies=SMALL.policies.overlay({"retention_minutes": -1, "retention_bytes": kept_bytes}),
+        policies=SMALL["policies"].overlay(
+            {"retention_minutes": -1, "retention_bytes": kept_bytes}
+        ),
     )
-    async with EmbeddedCluster(tmp_path, options) as cluster, Client(cluster.service_url) as client:
+    async with ClusterOnDisk(tmp_path, **options) as cluster, Client(cluster.service_url) as client:
         await (await client.subscribe("orders", "s")).close()
         await publish(client, "orders", 4 * MIB)
         await consume_all(client, "orders", 4 * KIB)
@@ -115,8 +116,8 @@ async def test_retention_by_size_is_kept_to_one_ledger(tmp_path: Path) -> None:
 
 @pytest.mark.extended
 async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> None:
-    options = replace(SMALL, policies=SMALL.policies.overlay({"retention_minutes": 10}))
-    async with EmbeddedCluster(tmp_path, options) as cluster, Client(cluster.service_url) as client:
+    options = dict(SMALL, policies=SMALL["policies"].overlay({"retention_minutes": 10}))
+    async with ClusterOnDisk(tmp_path, **options) as cluster, Client(cluster.service_url) as client:
         await publish(client, "orders", 2 * MIB)
         await consume_all(client, "orders", 2 * KIB)
         rounds = {name: node.garbage.rounds for name, node in cluster.bookies.items()}
@@ -140,9 +141,8 @@ async def test_retention_by_time_keeps_messages_until_then(tmp_path: Path) -> No
 @pytest.mark.extended
 async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: Path) -> None:
     """Files in which a kept topic lies among a consumed one are compacted."""
-    async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
-        assert cluster.metadata is not None
-        session = cluster.metadata.open_session()
+    async with ClusterOnDisk(tmp_path, **SMALL) as cluster, Client(cluster.service_url) as client:
+        session = cluster.store.open_session()
         await TenantAdministration(session).change_topic_policies(
             TopicName.parse("kept"), {"retention_minutes": -1}
         )
@@ -165,7 +165,7 @@ async def test_what_lives_beside_what_was_consumed_is_moved_together(tmp_path: P
 
 @pytest.mark.extended
 async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path) -> None:
-    async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
+    async with ClusterOnDisk(tmp_path, **SMALL) as cluster, Client(cluster.service_url) as client:
         await publish(client, "orders", 4 * MIB)
         consumer = await client.subscribe("orders", "s", initial_position=InitialPosition.Earliest)
         for _ in range(3 * KIB):
@@ -179,7 +179,7 @@ async def test_a_slow_consumer_frees_what_it_has_while_it_goes_on(tmp_path: Path
 
 @pytest.mark.extended
 async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
-    async with EmbeddedCluster(tmp_path, SMALL) as cluster, Client(cluster.service_url) as client:
+    async with ClusterOnDisk(tmp_path, **SMALL) as cluster, Client(cluster.service_url) as client:
         await publish(client, "orders", 2 * MIB)
         await client.subscribe("orders", "s")
         owner = await cluster.owner_of("orders")
@@ -207,9 +207,11 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 async def test_the_same_at_full_size_with_the_settings_of_a_cluster(tmp_path: Path) -> None:
-    options = Options(limits=BrokerLimits(), bookie=BookieSettings(BookieId("any")))
-    file_bytes, messages = options.bookie.limits.file_bytes, 60_000
-    async with EmbeddedCluster(tmp_path, options) as cluster, Client(cluster.service_url) as client:
+    file_bytes, messages = BookieLimits().file_bytes, 60_000
+    async with (
+        ClusterOnDisk(tmp_path, default_timers=True) as cluster,
+        Client(cluster.service_url) as client,
+    ):
         await publish(client, "orders", messages * 10 * KIB, 10 * KIB)
         assert max(live_bytes(cluster).values()) > messages * 10 * KIB
         await consume_all(client, "orders", messages)

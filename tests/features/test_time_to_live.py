@@ -9,7 +9,7 @@ import pytest
 from magnetar import InitialPosition
 from magnetar.errors import OperationTimeout
 from tests.features.cluster import FeatureCluster, client_of
-from tests.features.embedded_cluster import EmbeddedCluster
+from tests.support.cluster import ClusterOnDisk
 
 TTL_MS, QUIET_MS = 1_000, 1_500
 DELAY_S = 2.5
@@ -26,7 +26,7 @@ async def test_a_topic_s_messages_expire_and_are_counted(
         await client.admin.subscriptions.create(topic, "s")
         producer = await client.create_producer(topic)
         await (await producer.send_many([b"old %d" % number for number in range(100)]))
-        if isinstance(cluster, EmbeddedCluster):
+        if isinstance(cluster, ClusterOnDisk):
             cluster.clock.wall_offset_ms = ttl_ms + 200
         else:
             await asyncio.sleep(ttl_ms / 1000 + 0.2)

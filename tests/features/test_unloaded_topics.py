@@ -9,7 +9,7 @@ import pytest
 from broker.protocols.http.metrics import BrokerMetrics
 from broker.settings import BrokerLimits
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
@@ -19,7 +19,7 @@ UNATTENDED = "magnetar_topic_backlog_without_consumers_messages"
 @pytest.fixture
 async def cluster(tmp_path):
     limits = BrokerLimits(topic_scan_interval_s=1)
-    async with EmbeddedCluster(tmp_path, Options(limits=limits)) as made:
+    async with ClusterOnDisk(tmp_path, limits=limits) as made:
         yield made
 
 

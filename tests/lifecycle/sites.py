@@ -10,14 +10,11 @@ import socket
 from dataclasses import dataclass, field, replace
 from random import Random
 
-from bookie.node import BookieNode
-from bookie.settings import BookieSettings
 from broker.node import BrokerNode
 from broker.settings import (
     AccessSettings,
     BalanceLimits,
     BrokerLimits,
-    BrokerSettings,
     ForwarderLimits,
     GatewayLimits,
     GroupLimits,
@@ -31,30 +28,26 @@ from ledger.offload.limits import OffloadLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.admin.admin import Admin
 from magnetar.enums import AccessControlMode
-from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.network import Address
 from magnetar.tokens import Key
-from metadata.cluster import initialize_cluster
-from metadata.embedded.store import Batch, EmbeddedSession, EmbeddedStore, StoredState
+from metadata.embedded.store import Batch, EmbeddedStore, StoredState
 from metadata.offloads import ObjectStoreRepository
 from metadata.restorations import Restorations
 from metadata.topics import all_topics
 from metadata.tree import Node
-from serverlib.runtime.tcp import TcpNetwork
-from tenants.policies import TopicPolicies
-from tests.bookie.harness import LIMITS as BOOKIE_LIMITS
 from tests.bookie.memory_disk import MemoryDisk
 from tests.lifecycle.restore_tool import restore_backup
 from tests.lifecycle.verdict import TIMEOUT_S
 from tests.memory_objects import MemoryObjects
 from tests.sim.memory_index import MemoryIndex
+from tests.support.cluster import SMALL_BOOKIE, InProcessCluster
 
 SECRET_VARIABLE = "LIFECYCLE_TOKEN_KEY"
 KEY = Key("HS256", b"a secret of thirty-two bytes or more")
 ROOT_TOKEN = KEY.sign({"sub": "root"})
 ACCESS = AccessSettings(AccessControlMode.ENFORCE, f"env:{SECRET_VARIABLE}", superusers=("root",))
-ONE_COPY = TopicPolicies(ensemble_size=1, write_quorum=1, ack_quorum=1)
+BOOKIE = replace(SMALL_BOOKIE, only_copy=True)
 LIMITS = BrokerLimits(
     maintenance_interval_s=2,
     schedule_scan_interval_s=2,
@@ -75,15 +68,6 @@ OFFLOAD = OffloadLimits(block_bytes=5_000, retry_max_s=0.2, sweep_interval_s=2, 
 
 PROTOCOLS = ("grpc", "kafka", "amqp", "mqtt")
 """The protocols whose clients stay connected, and so need the same port after a restart."""
-
-
-class MovableClock(SystemClock):
-    """The clock of all servers and clients of a seed. Steps move its wall time forward."""
-
-    ahead_ms = 0
-
-    def wall_ms(self) -> int:
-        return super().wall_ms() + self.ahead_ms
 
 
 def client_options(token: object = ROOT_TOKEN, clock: Clock | None = None) -> dict[str, object]:
@@ -178,9 +162,7 @@ class Site:
         self._clock = clock or SystemClock()
         self.crashed_ms = self.crashes = 0
         self._ports = [{name: _reserved_port() for name in PROTOCOLS} for _ in range(brokers)]
-        self._brokers: dict[int, tuple[BrokerNode, EmbeddedSession]] = {}
-        self._store: EmbeddedStore | None = None
-        self._bookies: list[BookieNode] = []
+        self.cluster: InProcessCluster | None = None
         self._operator: Client | None = None
 
     def __str__(self) -> str:
@@ -191,28 +173,34 @@ class Site:
         return range(len(self._ports))
 
     @property
+    def _nodes(self) -> list[BrokerNode]:
+        """The running brokers, in the order of their numbers."""
+        running = self.cluster.brokers if self.cluster else {}
+        return [running[name] for name in sorted(running)]
+
+    @property
     def addresses(self) -> str:
         return ",".join(str(Address(*ports["grpc"].getsockname())) for ports in self._ports)
 
     @property
     def kafka_addresses(self) -> list[Address]:
-        return [node.kafka_address for _, (node, _) in sorted(self._brokers.items())]
+        return [node.kafka_address for node in self._nodes]
 
     @property
     def amqp_addresses(self) -> list[Address]:
-        return [node.amqp_address for _, (node, _) in sorted(self._brokers.items())]
+        return [node.amqp_address for node in self._nodes]
 
     @property
     def mqtt_addresses(self) -> list[Address]:
-        return [node.mqtt_address for _, (node, _) in sorted(self._brokers.items())]
+        return [node.mqtt_address for node in self._nodes]
 
     @property
     def rocketmq_addresses(self) -> list[Address]:
-        return [node.rocketmq_address for _, (node, _) in sorted(self._brokers.items())]
+        return [node.rocketmq_address for node in self._nodes]
 
     @property
     def pulsar_addresses(self) -> list[Address]:
-        return [node.pulsar_address for _, (node, _) in sorted(self._brokers.items())]
+        return [node.pulsar_address for node in self._nodes]
 
     @property
     def url(self) -> str:
@@ -240,66 +228,53 @@ class Site:
         while len(self._ports) < min_brokers:
             self._ports.append({name: _reserved_port() for name in PROTOCOLS})
         await self._start_storage(restored=False)
-        session = self._store.open_session()
-        await restore_backup(session, self.data.objects, backup_id, self._clock, self._new_random())
+        session = self.cluster.store.open_session()
+        await restore_backup(
+            session, self.data.objects, backup_id, self._clock, self.cluster.new_random()
+        )
         await session.close()
         for number in self.brokers:
             await self.start_broker(number)
 
     async def _start_storage(self, restored: bool) -> None:
         os.environ[SECRET_VARIABLE] = KEY.material.decode()
-        is_new = not self.data.metadata.nodes
-        store = self._store = EmbeddedStore(self.data.metadata, self._clock)
+        store = EmbeddedStore(self.data.metadata, self._clock)
         store._load(self.data.metadata.load())
-        session = store.open_session()
-        if is_new:
-            await initialize_cluster(
-                session, random_bytes=self._random.randbytes, clock=self._clock
-            )
+        self.cluster = InProcessCluster(
+            bookies=(),
+            store=store,
+            clock=self._clock,
+            seed=self._random,
+            bookie=BOOKIE,
+            default_timers=True,
+        )
+        await self.cluster.start()
         if restored:  # as a standalone does when its folder is a copy
-            await Restorations(session).note_whole(self._clock.wall_ms())
-        await self._start_bookies(session)
+            await Restorations(store.open_session()).note_whole(self._clock.wall_ms())
+        await self._start_bookies()
 
     async def grow_to(self, bookies: int) -> None:
         """Add empty bookies until there are this many."""
         if len(self.data.disks) < bookies:
             self.data.disks += _empty_disks(bookies - len(self.data.disks))
-            await self._start_bookies(self._store.open_session())
+            await self._start_bookies()
 
-    async def _start_bookies(self, session: EmbeddedSession) -> None:
-        running = len(self._bookies)
+    async def _start_bookies(self) -> None:
+        running = len(self.cluster.bookies)
         for number, (disk, index) in enumerate(self.data.disks[running:], running + 1):
-            settings = BookieSettings(
-                BookieId(f"k{number}"), limits=BOOKIE_LIMITS, only_copy=True, runs_repair=False
-            )
-            bookie = BookieNode(
-                settings,
-                session,
-                TcpNetwork(),
-                disk,
-                index,
-                self._clock,
-                self._new_random(),
-                on_fatal=lambda _error: None,
-            )
-            self._bookies.append(bookie)
-            await bookie.start()
+            await self.cluster.start_bookie(f"k{number}", disk, index)
 
     async def stop(self, *, crash: bool = False) -> None:
-        for number in [*self._brokers]:
-            await self.stop_broker(number, crash=crash)
-        bookies, store, self._bookies, self._store = self._bookies, self._store, [], None
-        for bookie in bookies:
-            await bookie.stop()
-        if store is not None:
-            await store.close()
+        if self.cluster is not None:
+            for name in [*self.cluster.brokers]:
+                await self.stop_broker(int(name.removeprefix("b")), crash=crash)
+            await self.cluster.close()
 
     async def start_broker(self, number: int) -> None:
-        assert self._store is not None
-        session = self._store.open_session()
         ports = {name: Address(*one.getsockname()) for name, one in self._ports[number].items()}
-        settings = BrokerSettings(
-            BrokerId(f"b{number}"),
+        await self.cluster.start_broker(
+            f"b{number}",
+            admin_listen=None,
             listen=ports["grpc"],
             limits=LIMITS if number % 2 else SMALL_BUDGET,
             ledger=LedgerLimits(max_stripe_entries=3),
@@ -316,33 +291,23 @@ class Site:
             rocketmq_port=0,
             rocketmq=RocketMqLimits(check_after_s=0, check_interval_s=0.05),
             pulsar_port=0 if self.has_pulsar_port else None,
-        )
-        node = BrokerNode(
-            settings,
-            session,
-            TcpNetwork(),
-            self._clock,
-            self._new_random(),
-            defaults=ONE_COPY,
             object_store=self.data.objects,
         )
-        self._brokers[number] = node, session
-        await node.start()
 
     async def stop_broker(self, number: int, *, crash: bool = False) -> None:
         operator, self._operator = self._operator, None
         if operator is not None:
             await operator.close()
-        node, session = self._brokers.pop(number)
-        await (node.abort() if crash else node.stop())
         if crash:
+            await self.cluster.kill(f"b{number}")
             self.crashed_ms = self._clock.wall_ms()
             self.crashes += 1
-        await session.close()
+        else:
+            await self.cluster.stop(f"b{number}")
 
     async def maintain(self, prefix: str = "") -> None:
         """Run the periodic maintenance of the loaded topics with this prefix now."""
-        for broker in [node.broker for node, _ in self._brokers.values()]:
+        for broker in [node.broker for node in self.cluster.brokers.values()]:
             maintenance = broker.parts.maintenance
             if rounds := [*maintenance._maintaining.values()]:
                 await asyncio.wait(rounds)
@@ -354,7 +319,7 @@ class Site:
 
     async def remove_drained(self, topic: str) -> None:
         """Do what the next scan of the topics would do."""
-        brokers = [node.broker for node, _ in self._brokers.values()]
+        brokers = [node.broker for node in self.cluster.brokers.values()]
         for broker in brokers:
             for loaded in broker.registry.all():
                 if loaded.is_draining and not loaded.closing:
@@ -364,7 +329,7 @@ class Site:
 
     async def unneeded_objects(self) -> list[str]:
         """Return the keys that nothing names, except those from before a restore (O6)."""
-        _, session = self._brokers[0]
+        session = self.cluster.sessions["b0"]
         if (record := await ObjectStoreRepository(session).read()) is None:
             return []
         needed = {f"{record.folder}/{record.marker}"} | {
@@ -384,7 +349,3 @@ class Site:
             for ports in self._ports:
                 for port in ports.values():
                     port.close()
-
-    def _new_random(self) -> Random:
-        """Return a new generator, so that no restart or restore repeats earlier random numbers."""
-        return Random(self._random.getrandbits(64))

@@ -27,9 +27,10 @@ from tests.lifecycle.model import (
     colour_of,
 )
 from tests.lifecycle.protocol_workers import Display, QueueWorker
-from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, MovableClock, Site, client_options
+from tests.lifecycle.sites import KEY, ROOT_TOKEN, Data, Site, client_options
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, listed, require, require_eventually
 from tests.lifecycle.workers import Handler, Puller, Stream, Worker, WorkerClient, close_ended
+from tests.support.cluster import MovableClock
 
 NAMESPACE = "public/shop"
 TOPICS = ("orders-a", "orders-b")

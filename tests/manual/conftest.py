@@ -12,7 +12,7 @@ import pytest
 from demo.ports import LOOPBACK, free_port
 from magnetar import Client, Message
 from magnetar.runtime.network import Address
-from tests.broker.machine import Machine, machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 TOPIC = "orders"
@@ -22,14 +22,16 @@ WAIT_MS = 30_000
 
 
 class Server:
-    def __init__(self, ground: Machine, crashes: bool) -> None:
+    def __init__(self, ground: InProcessCluster, crashes: bool) -> None:
         self._ground = ground
         self._crashes = crashes
         self._running = AsyncExitStack()
         self.address = Address(LOOPBACK, free_port())
 
     async def start(self) -> None:
-        self.node = await self._running.enter_async_context(self._ground.broker("b1", self.address))
+        self.node = await self._running.enter_async_context(
+            self._ground.broker("b1", listen=self.address)
+        )
 
     async def stop(self) -> None:
         await self._running.aclose()
@@ -44,7 +46,7 @@ class Server:
 
 @pytest.fixture(params=["crash", pytest.param("stop", marks=pytest.mark.slow)])
 async def server(request: pytest.FixtureRequest) -> AsyncIterator[Server]:
-    async with machine() as ground:
+    async with InProcessCluster() as ground:
         server = Server(ground, crashes=request.param == "crash")
         await server.start()
         yield server

@@ -7,12 +7,12 @@ from collections.abc import AsyncIterator
 import pytest
 
 from tests.broker.access.guarded import SECRET
-from tests.broker.machine import Machine, machine
+from tests.support.cluster import InProcessCluster
 
 
 @pytest.fixture
-async def made(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Machine]:
+async def made(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[InProcessCluster]:
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     monkeypatch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.05)
-    async with machine() as one:
+    async with InProcessCluster() as one:
         yield one

@@ -10,12 +10,14 @@ from magnetar.entry import encode_batch
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from tests.broker.access.guarded import ORDERS, access, bearer, client, prepare
-from tests.broker.machine import Machine
+from tests.support.cluster import InProcessCluster
 
 BATCH = encode_batch("p", 0, [b"one"], publish_time_ms=1)
 
 
-async def test_only_a_superuser_of_a_registered_peer_stores_a_valid_copy(made: Machine) -> None:
+async def test_only_a_superuser_of_a_registered_peer_stores_a_valid_copy(
+    made: InProcessCluster,
+) -> None:
     async with (
         made.broker("b1", access=access()) as node,
         client(node, "root") as root,

@@ -24,12 +24,12 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, access, client, prepare
-from tests.broker.machine import Machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
 async def test_a_producer_may_not_consume_and_learns_what_it_lacks(
-    made: Machine, caplog: pytest.LogCaptureFixture
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO, "audit")
     async with made.broker("b1", access=access()) as node:
@@ -55,7 +55,7 @@ async def test_a_producer_may_not_consume_and_learns_what_it_lacks(
     assert sum("tenants.create on tenant mine by app" in one for one in told) == 1
 
 
-async def test_what_is_taken_back_ends_streams_that_are_open(made: Machine) -> None:
+async def test_what_is_taken_back_ends_streams_that_are_open(made: InProcessCluster) -> None:
     async with made.broker("b1", access=access()) as node:
         await prepare(node)
         async with client(node, "app") as app, client(node, "boss") as boss:
@@ -74,7 +74,7 @@ async def test_what_is_taken_back_ends_streams_that_are_open(made: Machine) -> N
 
 @pytest.mark.extended
 async def test_a_client_outlives_its_token_when_it_has_a_new_one(
-    made: Machine, tmp_path: Path
+    made: InProcessCluster, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
     async with made.broker("b1", access=access()) as node:
@@ -88,7 +88,7 @@ async def test_a_client_outlives_its_token_when_it_has_a_new_one(
             await producer.send(b"2")
 
 
-async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None:
+async def test_brokers_pass_on_who_asks_and_not_the_token(made: InProcessCluster) -> None:
     async with made.broker("b1", access=access()) as one, made.broker("b2", access=access()) as two:
         await prepare(one)
         async with client(one, "app") as app:
@@ -112,7 +112,9 @@ async def test_brokers_pass_on_who_asks_and_not_the_token(made: Machine) -> None
         assert "invalid broker token" in forged.problem and not forged.is_broker
 
 
-async def test_a_relay_says_who_asks(made: Machine, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_relay_says_who_asks(
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture
+) -> None:
     async with made.broker("b1", access=access()) as one, made.broker("b2", access=access()) as two:
         await prepare(one)
         await one.broker.parts.locator.open(TopicName.parse(ORDERS))
@@ -145,7 +147,9 @@ async def test_what_is_revoked_while_a_stream_opens_ends_it() -> None:
     assert [str(one) for one in ended] == ["revoked"]
 
 
-async def test_messages_do_not_leave_their_tenant_by_way_of_the_broker(made: Machine) -> None:
+async def test_messages_do_not_leave_their_tenant_by_way_of_the_broker(
+    made: InProcessCluster,
+) -> None:
     theirs = "persistent://other/theirs/inbox"
     async with made.broker("b1", access=access()) as node:
         await prepare(node)
@@ -186,7 +190,7 @@ async def test_messages_do_not_leave_their_tenant_by_way_of_the_broker(made: Mac
                 assert (answer.status, "produce on" in await answer.text()) == (403, True)
 
 
-async def test_http_asks_for_the_same(made: Machine) -> None:
+async def test_http_asks_for_the_same(made: InProcessCluster) -> None:
     async with made.broker("b1", access=access()) as node, aiohttp.ClientSession() as http:
         await prepare(node)
 
@@ -220,7 +224,7 @@ async def test_http_asks_for_the_same(made: Machine) -> None:
 
 
 async def test_at_first_those_without_permission_are_only_logged(
-    made: Machine, caplog: pytest.LogCaptureFixture
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     logged = access(AccessControlMode.LOG)
     async with made.broker("b1", access=logged) as node, client(node) as nobody:
@@ -232,13 +236,13 @@ async def test_at_first_those_without_permission_are_only_logged(
     assert sum("topics.produce" in one and "would be refused" in one for one in told) == 1
 
 
-async def test_access_control_needs_a_key(made: Machine) -> None:
+async def test_access_control_needs_a_key(made: InProcessCluster) -> None:
     with pytest.raises(InvalidArgument, match="--access-control log needs --token-key"):
         async with made.broker("b1", access=AccessSettings(AccessControlMode.LOG)):
             pass
 
 
-async def test_the_suggested_grant_takes_nothing_away(made: Machine) -> None:
+async def test_the_suggested_grant_takes_nothing_away(made: InProcessCluster) -> None:
     async with made.broker("b1", access=access()) as node:
         await prepare(node)
         async with client(node, "boss") as boss, client(node, "bill") as bill:
@@ -250,7 +254,7 @@ async def test_the_suggested_grant_takes_nothing_away(made: Machine) -> None:
 
 
 async def test_a_grant_that_left_the_cache_is_still_watched(
-    made: Machine, monkeypatch: pytest.MonkeyPatch
+    made: InProcessCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tenants.grants.MAX_CACHED", 1)
     async with made.broker("b1", access=access()) as node:

@@ -13,7 +13,7 @@ from magnetar.dead_letter import DeadLetter, with_dead_letter
 from magnetar.errors import InvalidArgument, Unauthorized
 from metadata.levels import LEDGER_PAGES, STORED_ROLES
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
-from tests.broker.machine import Machine
+from tests.support.cluster import InProcessCluster
 
 THEIRS = "persistent://other/sales/orders"
 FAILING = {
@@ -24,7 +24,7 @@ FAILING = {
 
 
 @pytest.fixture
-async def node(made: Machine) -> AsyncIterator[BrokerNode]:
+async def node(made: InProcessCluster) -> AsyncIterator[BrokerNode]:
     async with made.broker("b1", access=access()) as one:
         await prepare(one)
         yield one

@@ -31,9 +31,9 @@ from tests.broker.access.guarded import (
     get,
     prepare,
 )
-from tests.broker.machine import Machine
 from tests.certificates import Authority
 from tests.programs import needs
+from tests.support.cluster import InProcessCluster
 
 SLAPD = shutil.which("slapd", path=f"{os.environ['PATH']}:/usr/sbin")
 pytestmark = [pytest.mark.slow, needs("slapd")]
@@ -151,7 +151,7 @@ async def test_a_wrong_search_password_is_not_blamed_on_the_user(directory: Ldap
 
 
 async def test_a_user_has_a_role_while_in_its_group(
-    made: Machine, directory: LdapSettings, tmp_path: Path
+    made: InProcessCluster, directory: LdapSettings, tmp_path: Path
 ) -> None:
     async with (
         made.broker("b1", access=access(ldap=directory, limits=QUICK)) as node,

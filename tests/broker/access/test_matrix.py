@@ -28,8 +28,8 @@ from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
 from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.machine import Machine
 from tests.broker.protocols.rpc.test_multiplex import opening
+from tests.support.cluster import InProcessCluster
 
 ROLES = ("", "stranger", "app", "reader", "boss", "root")
 ALLOWED = {
@@ -76,7 +76,7 @@ def headers(role: str) -> dict[str, str]:
 
 
 @pytest.fixture
-async def node(made: Machine, monkeypatch: pytest.MonkeyPatch) -> Any:
+async def node(made: InProcessCluster, monkeypatch: pytest.MonkeyPatch) -> Any:
     """A request that passes the check stops there, so that none changes what the next finds."""
     async with made.broker("b1", access=access()) as one:
         await prepare(one)

@@ -23,8 +23,8 @@ from magnetar.runtime.network import Address
 from magnetar.tokens import Key, Verifier
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, QUICK, TENANTS, WAIT_MS, access, bearer, client, get
-from tests.broker.machine import Machine
 from tests.broker.tls_clients import topic_of
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 P256_ORDER = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
@@ -44,7 +44,7 @@ async def command(node: BrokerNode, *arguments: str, given: str = "") -> str:
 
 
 @pytest.mark.extended
-async def test_one_token_is_revoked_at_every_broker(made: Machine) -> None:
+async def test_one_token_is_revoked_at_every_broker(made: InProcessCluster) -> None:
     leaked = KEY.sign({"sub": "root", "exp": 4_000_000_000})
     async with (
         made.broker("b1", access=access()) as one,
@@ -79,7 +79,7 @@ def test_a_rewritten_signature_does_not_change_the_id(tmp_path: Path) -> None:
     assert token_id(twin) == token_id(token)
 
 
-async def test_a_relayed_stream_ends_with_its_key(made: Machine, tmp_path: Path) -> None:
+async def test_a_relayed_stream_ends_with_its_key(made: InProcessCluster, tmp_path: Path) -> None:
     file = tmp_path / "key"
     file.write_bytes(KEY.material)
     settings = access(token_key=str(file), limits=QUICK)
@@ -100,7 +100,7 @@ async def test_a_relayed_stream_ends_with_its_key(made: Machine, tmp_path: Path)
 
 
 async def test_any_broker_lists_who_would_be_refused(
-    made: Machine, caplog: pytest.LogCaptureFixture
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     logged = access(AccessControlMode.LOG)
     async with made.broker("b1", access=logged) as one, made.broker("b2", access=logged) as two:
@@ -122,7 +122,7 @@ async def test_any_broker_lists_who_would_be_refused(
     assert "two\nlines" not in caplog.text
 
 
-async def test_a_stream_without_credentials_stays_open_and_listed(made: Machine) -> None:
+async def test_a_stream_without_credentials_stays_open_and_listed(made: InProcessCluster) -> None:
     logged = access(AccessControlMode.LOG, limits=QUICK)
     async with made.broker("b1", access=logged) as node, client(node) as nobody:
         producer = await nobody.create_producer("orders")
@@ -149,7 +149,7 @@ def test_which_brokers_are_exposed(host: str, mode: str, warns: bool) -> None:
 
 
 async def test_an_exposed_broker_says_so(
-    made: Machine, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(opening, "is_loopback", lambda _host: False)
     async with made.broker("b1") as node:

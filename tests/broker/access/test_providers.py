@@ -44,18 +44,18 @@ from tests.broker.access.guarded import (
     prepare,
 )
 from tests.broker.access.plug_ins import install
-from tests.broker.machine import Machine
 from tests.broker.tls_clients import client as tls_client
 from tests.broker.tls_clients import get as tls_get
 from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
+from tests.support.cluster import InProcessCluster
 
 MANUAL = Path(__file__).parents[3] / "docs/operating/authentication.md"
 
 
 @pytest.mark.parametrize("retired", ["../old.key", "old.key.bak"])
 async def test_signing_keys_are_replaced_while_the_broker_runs(
-    made: Machine, tmp_path: Path, retired: str
+    made: InProcessCluster, tmp_path: Path, retired: str
 ) -> None:
     keys = tmp_path / "keys"
     keys.mkdir()
@@ -80,7 +80,9 @@ async def test_signing_keys_are_replaced_while_the_broker_runs(
 
 
 @pytest.mark.extended
-async def test_removing_the_last_key_ends_its_streams(made: Machine, tmp_path: Path) -> None:
+async def test_removing_the_last_key_ends_its_streams(
+    made: InProcessCluster, tmp_path: Path
+) -> None:
     keys = tmp_path / "keys"
     keys.mkdir()
     (keys / "leaked.key").write_bytes(KEY.material)
@@ -140,7 +142,7 @@ async def test_a_key_that_is_written_again_refuses_nobody(tmp_path: Path) -> Non
 
 
 async def test_large_tokens_work_or_are_refused_by_their_size(
-    made: Machine, caplog: pytest.LogCaptureFixture
+    made: InProcessCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     large, above, huge = (
         KEY.sign({"sub": "root", "filler": "x" * size}) for size in (24_000, 26_000, 200_000)
@@ -191,7 +193,7 @@ async def test_key_downloads_obey_retry_after() -> None:
         assert len(idp.requests) == 1
 
 
-async def test_tokens_of_an_identity_provider(made: Machine) -> None:
+async def test_tokens_of_an_identity_provider(made: InProcessCluster) -> None:
     async with IdentityProvider() as idp:
         oidc = OidcSettings((f"{idp.url}/",), AUDIENCE, groups_claim="realm_access.roles")
         async with made.broker("b1", access=access(oidc=oidc)) as node:
@@ -275,7 +277,7 @@ async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypa
 
 
 @pytest.mark.extended
-async def test_passwords_of_a_file(made: Machine, tmp_path: Path) -> None:
+async def test_passwords_of_a_file(made: InProcessCluster, tmp_path: Path) -> None:
     file = tmp_path / "users"
     users(file, "set", "root", given="sésame: open\r\n")
     assert file.stat().st_mode & 0o077 == 0 and "open" not in file.read_text()
@@ -304,7 +306,9 @@ def test_a_plain_password_in_the_file_is_refused_and_not_shown(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("kind, role", [("CN", "alice"), ("dns", "alice.test")])
-async def test_client_certificates(made: Machine, tmp_path: Path, kind: str, role: str) -> None:
+async def test_client_certificates(
+    made: InProcessCluster, tmp_path: Path, kind: str, role: str
+) -> None:
     authority = Authority(tmp_path)
     alice, bob = (authority.issue(name, (f"{name}.test",)) for name in ("alice", "bob"))
     settings = access(certificate_role=kind, superusers=(role,))
@@ -323,7 +327,7 @@ async def test_client_certificates(made: Machine, tmp_path: Path, kind: str, rol
 
 
 async def test_a_certificate_that_nobody_verified_gives_no_role(
-    made: Machine, tmp_path: Path
+    made: InProcessCluster, tmp_path: Path
 ) -> None:
     authority = Authority(tmp_path)
     root, settings = authority.issue("root"), access(certificate_role="cn")
@@ -334,7 +338,7 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
 
 
 async def test_the_plug_in_of_the_manual(
-    made: Machine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    made: InProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     install("operating/authentication.md", "## Your own provider", tmp_path, monkeypatch)
     file = tmp_path / "keys.json"
@@ -351,7 +355,7 @@ async def test_the_plug_in_of_the_manual(
             assert status == expected and str(file) not in text
 
 
-async def test_malformed_credentials_get_401(made: Machine) -> None:
+async def test_malformed_credentials_get_401(made: InProcessCluster) -> None:
     async with made.broker("b1", access=access()) as node:
         for header in (
             "Bearer",

@@ -17,7 +17,7 @@ from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
 from magnetar.wire import admin_pb2 as pb
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, client, get, prepare
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 SALES = "shop/sales"
@@ -99,7 +99,7 @@ async def both(monkeypatch):
     async with AsyncExitStack() as stack:
         enter, found = stack.enter_async_context, []
         for name in ("east", "west"):
-            host = await enter(machine(name))
+            host = await enter(InProcessCluster(seed=name))
             node = await enter(host.broker(name, access=access(replication_roles=("peer=shop",))))
             root = await enter(client(node, "root"))
             await root.admin.clusters.rename(name)

@@ -29,11 +29,11 @@ from magnetar.errors import ConnectionFailed, NotOwner
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
 from tests.broker.features.transactions.conftest import OTHER, Transaction, read_all
-from tests.broker.machine import machine
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.world import TOPIC, world
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 NAME = TopicName.parse(TOPIC)
@@ -218,7 +218,7 @@ async def survivors(monkeypatch):
     monkeypatch.setattr("broker.features.groups.offset_mirror.INTERVAL_S", 0.01)
     monkeypatch.setattr("broker.protocols.rpc.administration.peers.CONNECT_TIMEOUT_S", 0.1)
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", **KAFKA) as first,
         made.broker("b2", **KAFKA) as second,
         made.broker("b3", **KAFKA) as owner,
@@ -299,7 +299,7 @@ async def test_the_first_request_after_an_owner_s_death_finds_the_survivor(monke
     monkeypatch.setattr("broker.cluster.ownership.ownership.PROBE_KEPT_S", 600)
     ports = {**KAFKA, "pulsar_port": 0}
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", **ports) as survivor,
         made.broker("b2", **ports) as owner,
     ):
@@ -318,7 +318,7 @@ async def test_the_first_request_after_an_owner_s_death_finds_the_survivor(monke
 async def test_the_partitions_of_a_silent_owner_move_to_brokers_with_a_kafka_port(monkeypatch):
     names = [f"{TOPIC}{number}" for number in range(8)]
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", **KAFKA) as serving,
         made.broker("b2") as caller,
         made.broker("b3", **KAFKA) as owner,

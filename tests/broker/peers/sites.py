@@ -7,7 +7,7 @@ from itertools import permutations
 from unittest.mock import patch
 
 from magnetar import Client, InitialPosition
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 
 class Site:
@@ -24,7 +24,7 @@ async def sites(*names: str, joined: bool = True, **settings):
         stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
         found = []
         for name in names:
-            host = await stack.enter_async_context(machine(name))
+            host = await stack.enter_async_context(InProcessCluster(seed=name))
             site = Site(name, host, await stack.enter_async_context(host.broker(name, **settings)))
             await stack.enter_async_context(site.client)
             await site.admin.policies.set({"retention_minutes": -1})

@@ -15,10 +15,10 @@ from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import token_id
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.access.test_renewal import admitted
-from tests.broker.machine import machine
 from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority, client_arguments
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 ROOT, APP, PEER = (KEY.sign({"sub": role}) for role in ("root", "app", "peer"))
@@ -38,7 +38,7 @@ async def both(tmp_path, monkeypatch, caplog):
     async with AsyncExitStack() as stack:
         enter, found = stack.enter_async_context, []
         for name in ("east", "west"):
-            authority, host = Authority(tmp_path / name), await enter(machine(name))
+            authority, host = Authority(tmp_path / name), await enter(InProcessCluster(seed=name))
             secured = {
                 "access": access(replication_roles=("peer=*",)),
                 "tls": authority.issue("broker", mutual=True),

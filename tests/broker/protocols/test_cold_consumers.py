@@ -6,13 +6,13 @@ import pytest
 
 from broker.api.requests import SubscriptionKind
 from magnetar import Client, ConsumerType, DeadLetterPolicy, ScheduleOutcome
-from tests.broker.machine import machine
 from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
 from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.broker.protocols.test_cold_reads import BODIES, offload
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed
 from tests.memory_objects import MemoryObjects
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -27,7 +27,7 @@ def store(monkeypatch):
 @pytest.fixture
 async def node(store):
     settings = {"rocketmq_port": 0, "pulsar_port": 0, "offload": OFFLOAD_LIMITS}
-    async with machine() as made, made.broker("b1", object_store=store, **settings) as one:
+    async with InProcessCluster() as made, made.broker("b1", object_store=store, **settings) as one:
         yield one
 
 

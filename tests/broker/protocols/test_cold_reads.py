@@ -8,7 +8,6 @@ from broker.protocols.amqp.methods import Method
 from broker.protocols.kafka.errors import Code
 from broker.settings import MqttLimits
 from magnetar import Client, ConsumerType, MessageId
-from tests.broker.machine import machine
 from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
@@ -16,6 +15,7 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.memory_objects import MemoryObjects
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number * 200 for number in range(6)]
@@ -31,7 +31,10 @@ def store(monkeypatch):
 async def node(store):
     ports = {"kafka_port": 0, "amqp_port": 0, "mqtt_port": 0}
     settings = {"offload": OFFLOAD_LIMITS, "mqtt": MqttLimits(queued_per_session=2)}
-    async with machine() as made, made.broker("b1", object_store=store, **ports, **settings) as one:
+    async with (
+        InProcessCluster() as made,
+        made.broker("b1", object_store=store, **ports, **settings) as one,
+    ):
         yield one
 
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from broker.protocols.rocketmq import service_pb2 as pb
-from broker.settings import BrokerLimits
 from magnetar import Client
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
-from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
+from tests.support.cluster import BROKERS, COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually
 
 BROKER = BROKERS[0]
@@ -17,11 +16,9 @@ BROKER = BROKERS[0]
 
 @pytest.fixture
 async def cluster(tmp_path):
-    # Maintenance would change, at a random time, which ledgers the restored metadata need.
-    limits = BrokerLimits(maintenance_interval_s=3_600)
-    options = Options(limits=limits, mqtt_port=0, rocketmq_port=0)
-    async with EmbeddedCluster(tmp_path, options) as running:
-        await running._stop(BROKERS[1])
+    async with ClusterOnDisk(
+        tmp_path, bookie=COLLECTING_BOOKIE, brokers=[BROKER], mqtt_port=0, rocketmq_port=0
+    ) as running:
         yield running
 
 

@@ -23,12 +23,9 @@ from magnetar.errors import (
 )
 from magnetar.schema import AvroSchema, StringSchema
 from magnetar.schema_info import SchemaInfo
-from tests.broker.machine import machine
 from tests.broker.peers.sites import sites
 from tests.broker.schemas.samples import V0, V1, info, record
-from tests.broker.service.administration.test_unclaimed_ledgers import restore
-from tests.features.embedded_cluster import EmbeddedCluster
-from tests.metadata.backups import copy_of
+from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
@@ -42,7 +39,7 @@ VALUE = {"id": 1, "other": 2}
 
 @pytest.fixture
 async def node():
-    async with machine() as made, made.broker("b1") as one:
+    async with InProcessCluster() as made, made.broker("b1") as one:
         yield one
 
 
@@ -225,15 +222,15 @@ async def test_clusters_that_number_schemas_differently_read_each_other():
 
 @pytest.mark.extended
 async def test_a_version_that_a_restore_lost_is_not_given_to_another_schema(tmp_path):
-    async with EmbeddedCluster(tmp_path) as cluster:
+    async with ClusterOnDisk(tmp_path) as cluster:
         async with Client(cluster.service_url) as client:
             await client.admin.policies.set({"retention_minutes": -1})
             await send(client, "t", OLD, {"id": 1})
-            backup = await copy_of(cluster.metadata.open_session())
+            backup = await cluster.backup()
             await send(client, "t", SWAPPED, VALUE)
             await send(client, "newer", None, b"makes the restore noticeable")
 
-        await restore(cluster, backup)
+        await cluster.restore(backup, crash=False)
 
         async with Client(cluster.service_url) as client:
             await send(client, "t", UNSWAPPED, VALUE)

@@ -28,11 +28,11 @@ class Restorable(Site):
 
     @property
     def broker(self):
-        return self._brokers[0][0].broker
+        return self.cluster.brokers["b0"].broker
 
     async def note_restore(self) -> None:
         now_ms = self.broker.clock.wall_ms()
-        await Restorations(self._store.open_session()).note_whole(now_ms)
+        await Restorations(self.cluster.store.open_session()).note_whole(now_ms)
 
     @asynccontextmanager
     async def losing(self):

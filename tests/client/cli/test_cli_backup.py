@@ -20,9 +20,9 @@ from magnetar.sync import THREAD, Client
 from serverlib.runtime.folder_store import FolderStore
 from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import BACKUP_LIMITS, backed_up, ended
-from tests.broker.machine import machine
 from tests.memory_objects import flipped
 from tests.s3_server import KEYS
+from tests.support.cluster import InProcessCluster
 
 
 @dataclass
@@ -46,7 +46,7 @@ def site(tmp_path, monkeypatch):
     folder.mkdir()
 
     async def start():
-        made = await stack.enter_async_context(machine())
+        made = await stack.enter_async_context(InProcessCluster())
         return await stack.enter_async_context(
             made.broker("b1", object_store=FolderStore(folder), backup=BACKUP_LIMITS)
         )
@@ -148,7 +148,7 @@ def test_list_and_verify_read_the_store_without_a_cluster(site):
 def test_a_bucket_is_listed_and_verified_without_showing_its_keys(s3, tmp_path):
     async def back_up():
         objects = s3.store(bucket)
-        async with machine() as made, made.broker("b1", object_store=objects) as node:
+        async with InProcessCluster() as made, made.broker("b1", object_store=objects) as node:
             async with AsyncClient(f"magnetar://{node.address}") as client:
                 await (await client.create_producer("orders")).send(b"one")
             return await backed_up(node)

@@ -12,8 +12,8 @@ from itertools import count
 from broker.node import BrokerNode
 from magnetar import Client, Message
 from magnetar.errors import OperationTimeout
-from tests.broker.machine import Machine, machine
 from tests.broker.topic.replication.clusters import LIMITS as REPLICATING
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
@@ -105,7 +105,7 @@ async def read(reader, messages: int) -> list[Message]:
 
 @dataclass
 class Cluster:
-    machine: Machine
+    machine: InProcessCluster
     nodes: list[BrokerNode]
     client: Client
 
@@ -149,7 +149,7 @@ class Cluster:
 @asynccontextmanager
 async def running_cluster(brokers: int = 2, limits=LIMITS) -> AsyncIterator[Cluster]:
     async with AsyncExitStack() as stack:
-        ground = await stack.enter_async_context(machine())
+        ground = await stack.enter_async_context(InProcessCluster())
         nodes = [
             await stack.enter_async_context(ground.broker(f"b{number}", limits=limits))
             for number in range(brokers)

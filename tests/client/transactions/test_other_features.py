@@ -13,11 +13,11 @@ from magnetar import (
     TransactionNotFound,
 )
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, prepare
-from tests.broker.machine import machine
 from tests.broker.protocols.pulsar import test_chunks as chunks
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
@@ -116,7 +116,7 @@ async def test_a_transaction_does_not_follow_a_site_switch(late):
 async def test_a_commit_waits_for_new_credentials_and_needs_the_same_role(monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     app, tokens = KEY.sign({"sub": "app"}), []
-    async with machine() as made, made.broker("b1", access=access()) as node:
+    async with InProcessCluster() as made, made.broker("b1", access=access()) as node:
         await prepare(node)
         authentication = AuthenticationToken(lambda: tokens.pop() if tokens else app)
         async with Client(f"magnetar://{node.address}", authentication=authentication) as client:

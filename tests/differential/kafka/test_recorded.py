@@ -13,7 +13,7 @@ from tests.differential.differences import accepted_in, differences, unlisted
 from tests.differential.kafka.subject import KAFKA
 from tests.differential.standalone import SUPERUSER, TOKEN
 from tests.differential.subject import Server
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 
 MAINTENANCE_INTERVAL_S = 0.02
 
@@ -24,8 +24,9 @@ async def test_magnetar_responds_as_kafka_did(path, tmp_path, monkeypatch):
     steps, expected = recordings.read(path)
     limits = BrokerLimits(maintenance_interval_s=MAINTENANCE_INTERVAL_S)
     groups = GroupLimits(initial_rebalance_delay_s=0)
-    options = Options(limits=limits, access=access(), kafka_port=0, groups=groups)
-    async with EmbeddedCluster(tmp_path, options, ["broker-1"]) as cluster:
+    async with ClusterOnDisk(
+        tmp_path, limits=limits, access=access(), kafka_port=0, groups=groups, brokers=["broker-1"]
+    ) as cluster:
 
         async def let_pass(duration_s):
             cluster.clock.wall_offset_ms += int(1000 * duration_s)

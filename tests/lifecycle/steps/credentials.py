@@ -8,10 +8,11 @@ from broker.access.reauthorization import CHECK_INTERVAL_S
 from magnetar.errors import Unauthorized
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import Subscription
-from tests.lifecycle.sites import KEY, MovableClock
+from tests.lifecycle.sites import KEY
 from tests.lifecycle.steps.registry import open_subscriptions, step
 from tests.lifecycle.workers import Handler, Stream
 from tests.lifecycle.world import NAMESPACE, World
+from tests.support.cluster import MovableClock
 
 LIVES_S = (1, 4, 16, 64)
 """The token lifetimes to try in turn, since a busy machine may be slow to connect."""

@@ -148,7 +148,7 @@ async def publish_large_message(world: World, site: Site) -> None:
         require(is_whole, LOST, f"{name} lacks its large message")
 
 
-@step(1.5, lambda world: active_site(world) if world.clock.ahead_ms < MAX_AHEAD_MS else [])
+@step(1.5, lambda world: active_site(world) if world.clock.wall_offset_ms < MAX_AHEAD_MS else [])
 async def retain_future_timestamp(world: World, site: Site) -> None:
     """Check that retention deletes an expired record, and keeps one whose timestamp is ahead."""
     async with _temporary_topic(site, {"retention_minutes": 1}) as name:

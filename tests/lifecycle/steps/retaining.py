@@ -189,10 +189,10 @@ async def compact_log(world: World, log: Log) -> None:
         await consume_log(world, log)
 
 
-@step(6, lambda world: JUMPS_MS if world.clock.ahead_ms < MAX_AHEAD_MS else [])
+@step(6, lambda world: JUMPS_MS if world.clock.wall_offset_ms < MAX_AHEAD_MS else [])
 async def pass_time(world: World, jump_ms: int) -> None:
     """Move the clock of all servers and clients forward."""
     for log in logs(world):
         await check_log(world, log)  # so that no copy arrives after the jump
-    world.clock.ahead_ms += jump_ms
+    world.clock.wall_offset_ms += jump_ms
     await check_readable(world)

@@ -13,7 +13,7 @@ from broker.settings import BalanceLimits, BrokerLimits
 from magnetar import Client, Consumer, ConsumerType
 from magnetar.cli.admin.cluster import brokers
 from magnetar.errors import ResourceNotFound
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 LONG_TIMEOUTS = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
@@ -32,7 +32,7 @@ async def acquainted(*nodes: BrokerNode) -> None:
 
 async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkeypatch) -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", limits=LONG_TIMEOUTS) as first,
         made.broker("b2") as second,
     ):
@@ -53,7 +53,7 @@ async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkey
 
 async def test_clients_follow_a_stopping_broker_to_one_that_is_not_in_their_url() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", limits=LONG_TIMEOUTS) as old,
         Client(f"magnetar://{old.address}") as client,
     ):
@@ -81,7 +81,7 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
             consumer.acknowledge(message)
 
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", limits=LONG_TIMEOUTS) as one,
         made.broker("b2", limits=LONG_TIMEOUTS) as other,
         Client(f"magnetar://{one.address}") as client,
@@ -111,7 +111,7 @@ async def test_nothing_is_repeated_or_counted_as_failed(kind: ConsumerType) -> N
 
 async def test_operators_drain_and_resume_by_command_and_by_rest() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as one,
         made.broker("b2") as other,
         Client(url := f"magnetar://{other.address}") as client,

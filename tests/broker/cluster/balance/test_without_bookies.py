@@ -13,8 +13,8 @@ from magnetar.errors import LedgerError, NotOwner
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRepository
 from tests.broker.cluster.balance.test_hand_off import LIMITS
-from tests.broker.machine import machine
 from tests.broker.world import TOPIC, Publisher, world
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
@@ -82,7 +82,7 @@ async def test_a_drain_moves_a_topic_that_cannot_be_loaded(retries):
 async def test_the_broker_names_a_bookie_for_as_long_as_it_cannot_connect(monkeypatch):
     monkeypatch.setattr(health, "LINK_CHECK_S", 0.01)
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as node,
         aiohttp.ClientSession() as http,
         Client(f"magnetar://{node.address}") as client,

@@ -4,7 +4,7 @@ from ledger.managed_log import ManagedLog
 from magnetar import Client
 from magnetar.errors import OperationTimeout
 from metadata.topics import TopicRepository
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 
 async def test_a_record_that_changes_during_a_forced_deletion_is_still_deleted(monkeypatch):
@@ -19,7 +19,7 @@ async def test_a_record_that_changes_during_a_forced_deletion_is_still_deleted(m
         return await update(self, record, version)
 
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):

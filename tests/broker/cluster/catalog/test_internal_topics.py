@@ -21,7 +21,6 @@ from magnetar.errors import (
     ResourceInUse,
     TopicNotFound,
 )
-from tests.broker.machine import machine
 from tests.broker.peers.sites import sites
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.http.rest.world import Rest
@@ -29,6 +28,7 @@ from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.sim.kafka import wire
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
@@ -41,7 +41,11 @@ PORTS = dict.fromkeys(("amqp_port", "kafka_port", "mqtt_port", "rocketmq_port"),
 @pytest.fixture
 async def nodes():
     """Two brokers, so that some calls are forwarded."""
-    async with machine() as made, made.broker("b1", **PORTS) as one, made.broker("b2") as other:
+    async with (
+        InProcessCluster() as made,
+        made.broker("b1", **PORTS) as one,
+        made.broker("b2") as other,
+    ):
         yield one, other
 
 

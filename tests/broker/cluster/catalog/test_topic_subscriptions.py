@@ -25,8 +25,8 @@ from magnetar.receiving.consumer_link import ConsumerLink
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.store import child_names
-from tests.broker.machine import Machine, machine
 from tests.client.waiting import set_operation_timeout
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
@@ -38,7 +38,7 @@ both_kinds = pytest.mark.parametrize("partitions", [0, 4])
 
 @dataclass
 class Site:
-    machine: Machine
+    machine: InProcessCluster
     nodes: list[BrokerNode]
     client: Client
 
@@ -70,7 +70,7 @@ class Site:
 @asynccontextmanager
 async def site(partitions):
     async with AsyncExitStack() as stack:
-        ground = await stack.enter_async_context(machine())
+        ground = await stack.enter_async_context(InProcessCluster())
         nodes = [await stack.enter_async_context(ground.broker(name)) for name in ("b1", "b2")]
         client = await stack.enter_async_context(Client(f"magnetar://{nodes[0].address}"))
         await eventually(lambda: all(len(node.broker.directory.all()) == 2 for node in nodes))

@@ -22,7 +22,7 @@ from metadata.topics import Owner
 from tests.broker.access import guarded
 from tests.broker.world import TOPIC, world
 from tests.features.cluster import client_of
-from tests.features.embedded_cluster import EmbeddedCluster, Options
+from tests.support.cluster import ClusterOnDisk
 from tests.support.waiting import eventually
 
 TOPICS = 60
@@ -52,7 +52,7 @@ async def test_connections_and_concurrent_loads_do_not_grow_with_the_topics(tmp_
 
     monkeypatch.setattr(Channels, "open", counted_open)
     monkeypatch.setattr(TopicRegistry, "__init__", counted_registry)
-    async with EmbeddedCluster(tmp_path) as cluster, client_of(cluster) as client:
+    async with ClusterOnDisk(tmp_path) as cluster, client_of(cluster) as client:
         await cluster.kill("broker-2")
         names = [f"topic-{number}" for number in range(TOPICS)]
         producers = await asyncio.gather(*map(client.create_producer, names))
@@ -73,7 +73,6 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
     tmp_path, monkeypatch, trouble
 ):
     owner, *survivors = names = tuple(f"broker-{number}" for number in range(1, 5))
-    monkeypatch.setattr("tests.features.embedded_cluster.BROKERS", names)
     last, take_over = survivors[-1], Balancer.take_over
 
     async def troubled(balancer, topics, owner_address):
@@ -92,7 +91,7 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
     if trouble != "hangs":
         monkeypatch.setattr("broker.cluster.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
     async with (
-        EmbeddedCluster(tmp_path) as cluster,
+        ClusterOnDisk(tmp_path, brokers=names) as cluster,
         # Without the last broker, which could take a topic when a slow lookup is retried there.
         Client(
             "magnetar://" + ",".join(map(cluster.address_of, names[:-1])),
@@ -128,11 +127,10 @@ async def test_the_lookup_of_a_mere_producer_spreads_topics_under_access_control
     tmp_path, monkeypatch
 ):
     owner, *survivors = names = ("broker-1", "broker-2", "broker-3")
-    monkeypatch.setattr("tests.features.embedded_cluster.BROKERS", names)
     monkeypatch.setattr("broker.cluster.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
     monkeypatch.setenv("CLUSTER_KEY", guarded.SECRET)
     token = AuthenticationToken(guarded.KEY.sign({"sub": "app"}))
-    async with EmbeddedCluster(tmp_path, Options(access=guarded.access())) as cluster:
+    async with ClusterOnDisk(tmp_path, brokers=names, access=guarded.access()) as cluster:
         for name in survivors:
             await cluster.kill(name)
         await guarded.prepare(cluster.brokers[owner])

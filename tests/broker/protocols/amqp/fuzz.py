@@ -13,9 +13,9 @@ from broker.features.queues.routing.message import Message, properties_of
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp import methods
 from broker.protocols.amqp.methods import Method
-from tests.broker.machine import machine
 from tests.broker.protocols.amqp.raw import connected
 from tests.broker.protocols.fuzzing import logged_errors, main
+from tests.support.cluster import InProcessCluster
 
 NAMES = ["", "a", "b", "amq.topic", "#", "a.*", "topic", "fanout", "headers", "x-delayed-message"]
 KEYS = [
@@ -79,7 +79,7 @@ def random_frames(random: Random) -> bytes:
 async def fuzz(seeds) -> None:
     with logged_errors() as errors:
         async with (
-            machine() as made,
+            InProcessCluster() as made,
             made.broker("b1", amqp_port=0) as node,
             connected(node.amqp_address) as witness,
         ):

@@ -8,8 +8,8 @@ from unittest.mock import patch
 from broker.access.rules import CONSUME
 from broker.api.requests import SYSTEM
 from broker.cluster.links.link_pb2 import Outcome
-from tests.broker.machine import machine
 from tests.broker.protocols.amqp.raw import connected
+from tests.support.cluster import InProcessCluster
 
 
 async def callbacks_to_acknowledge(node, raw, count: int) -> int:
@@ -32,7 +32,7 @@ async def callbacks_to_acknowledge(node, raw, count: int) -> int:
 
 async def test_the_work_per_acknowledgement_does_not_grow_with_the_pending_ones():
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", amqp_port=0) as node,
         connected(node.amqp_address) as raw,
     ):

@@ -22,10 +22,10 @@ from magnetar import Client, ConsumerType
 from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
 from metadata.levels import LEVEL
-from tests.broker.machine import machine
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.broker.protocols.amqp.test_returned_messages import BODIES, Sink
 from tests.client.resizing.keyed import WAIT_MS
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 NAMESPACE = "persistent://public/default"
@@ -77,7 +77,7 @@ class Cluster:
 
 @pytest.fixture
 async def cluster():
-    async with machine() as made, AsyncExitStack() as stack:
+    async with InProcessCluster() as made, AsyncExitStack() as stack:
         yield Cluster(made, stack)
 
 

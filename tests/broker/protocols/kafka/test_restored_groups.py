@@ -8,10 +8,11 @@ from contextlib import asynccontextmanager
 import confluent_kafka
 import pytest
 
+from broker.settings import BrokerLimits
 from demo.ports import free_port
 from tests.broker.protocols.kafka.test_restores import Cluster, serves
-from tests.features.embedded_cluster import BROKERS, Options
 from tests.sim.kafka import wire
+from tests.support.cluster import BROKERS
 from tests.support.waiting import eventually
 
 WAIT_S = 60
@@ -19,7 +20,12 @@ WAIT_S = 60
 
 @pytest.fixture
 async def cluster(tmp_path):
-    async with Cluster(tmp_path, Options(kafka_port=free_port()), BROKERS[:1]) as running:
+    async with Cluster(
+        tmp_path,
+        limits=BrokerLimits(maintenance_interval_s=0.5),
+        brokers=BROKERS[:1],
+        kafka_port=free_port(),
+    ) as running:
         yield running
 
 

@@ -12,6 +12,7 @@ import pytest
 
 from broker.features.groups.feature import Groups, group_backlogs
 from broker.protocols.kafka.errors import Code
+from broker.settings import BrokerLimits
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
 from magnetar.entry import kafka
@@ -20,19 +21,15 @@ from tests.broker.protocols.kafka.test_share_groups import starts, take
 from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
 from tests.broker.service.administration.test_unclaimed_ledgers import with_messages
 from tests.chaos.traffic import read_log
-from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
+from tests.support.cluster import BROKERS, COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually
 
 BROKER = BROKERS[0]
 
 
-class Cluster(EmbeddedCluster):
-    @property
-    def service_url(self) -> str:
-        return f"magnetar://{self.address_of(BROKER)}"
-
+class Cluster(ClusterOnDisk):
     def loaded(self, name="t-partition-0"):
         return self.brokers[BROKER].broker.registry.get(f"persistent://public/default/{name}")
 
@@ -53,7 +50,13 @@ async def serves(raw) -> bool:
 
 @pytest.fixture
 async def cluster(tmp_path):
-    async with Cluster(tmp_path, Options(kafka_port=0), [BROKER]) as running:
+    async with Cluster(
+        tmp_path,
+        bookie=COLLECTING_BOOKIE,
+        limits=BrokerLimits(maintenance_interval_s=0.5),
+        brokers=[BROKER],
+        kafka_port=0,
+    ) as running:
         yield running
 
 

@@ -3,8 +3,8 @@ from contextlib import AsyncExitStack
 import pytest
 
 from magnetar import Client
-from tests.broker.machine import machine
 from tests.broker.protocols.mqtt.raw import connected
+from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/mqtt"
 
@@ -43,7 +43,7 @@ class Cluster:
 
 @pytest.fixture
 async def empty_cluster():
-    async with machine() as made, AsyncExitStack() as stack:
+    async with InProcessCluster() as made, AsyncExitStack() as stack:
         yield Cluster(made, stack)
 
 

@@ -13,9 +13,9 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.frame_protocol import FrameProtocol
 
 from broker.protocols.mqtt.fields import binary
-from tests.broker.machine import machine
 from tests.broker.protocols.fuzzing import logged_errors, main
 from tests.broker.protocols.mqtt.raw import Raw, Will, connected, packet
+from tests.support.cluster import InProcessCluster
 
 TOPICS = ["a", "a/b", "/", "$x", "é/"]
 FILTERS = [*TOPICS, "#", "+/b", "a/#", "$share/g/a", "$share/g/#", "$share/g", "a+", ""]
@@ -65,7 +65,7 @@ def random_packets(random: Random) -> bytes:
 async def fuzz(seeds) -> None:
     with logged_errors() as errors:
         async with (
-            machine() as made,
+            InProcessCluster() as made,
             made.broker("b1", mqtt_port=0) as node,
             connected(node.mqtt_address, "the witness") as witness,
         ):

@@ -13,7 +13,7 @@ import pytest
 
 import magnetar.sync
 from broker.node import BrokerNode
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually_blocking
 
 WAIT_MS = 30_000
@@ -64,7 +64,7 @@ def running_cluster(**options) -> Iterator[Cluster]:
     thread.start()
 
     async def start() -> list[BrokerNode]:
-        made = await servers.enter_async_context(machine())
+        made = await servers.enter_async_context(InProcessCluster())
         return [
             await servers.enter_async_context(made.broker(name, pulsar_port=0, **options))
             for name in ("b1", "b2")

@@ -19,9 +19,9 @@ from magnetar import Client
 from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
-from tests.broker.machine import machine
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import framed, single
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/t"
@@ -30,7 +30,7 @@ TOPIC = "persistent://public/default/t"
 @asynccontextmanager
 async def broker(**settings):
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", **{"pulsar_port": 0, **settings}) as node,
         Client(f"magnetar://{node.address}") as sdk,
     ):
@@ -335,7 +335,7 @@ async def test_a_terminated_topic_ends_producers_and_consumers_that_understand_i
 
 async def test_a_broker_without_the_port_is_named_by_lookups_and_the_doctor():
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", pulsar_port=0) as node,
         made.broker("b2") as other,
         Client(f"magnetar://{node.address}") as sdk,

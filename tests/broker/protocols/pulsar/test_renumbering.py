@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from magnetar import Client
-from tests.broker.machine import machine
 from tests.broker.peers.sites import stored
 from tests.broker.protocols.pulsar.raw import connected
+from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/rows"
 MONDAY = {"publish_time_ms": 1}
@@ -19,7 +19,7 @@ TUESDAY = {"publish_time_ms": 2}
 @asynccontextmanager
 async def broker():
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", pulsar_port=0) as node,
         Client(f"magnetar://{node.address}") as sdk,
     ):

@@ -14,11 +14,11 @@ from metadata.levels import TRANSACTIONS
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import ORDERS, access, bearer, get, prepare
 from tests.broker.features.transactions.conftest import RELOADS
-from tests.broker.machine import machine
 from tests.broker.protocols.pulsar.raw import RawClient, Refused, connected
 from tests.broker.protocols.pulsar.test_connections import TOPIC, broker, refusal
 from tests.broker.protocols.pulsar.test_security import token
 from tests.client.entry.pulsar_batches import batch, framed, single
+from tests.support.cluster import InProcessCluster
 
 __all__ = ["made"]
 
@@ -267,7 +267,7 @@ async def test_an_acknowledgement_that_a_commit_would_not_apply_is_refused(subsc
 
 
 async def test_a_transaction_outlives_the_broker_of_its_topic_and_its_coordinator():
-    async with machine() as running:
+    async with InProcessCluster() as running:
         async with (
             running.broker("b1", pulsar_port=0) as old,
             connected(old.pulsar_address) as client,

@@ -6,8 +6,8 @@ import pytest
 
 from broker.settings import RocketMqLimits
 from magnetar import Client
-from tests.broker.machine import machine
 from tests.broker.protocols.rocketmq.raw import connected
+from tests.support.cluster import InProcessCluster
 
 QUICK = RocketMqLimits(max_attempts=3, check_after_s=0, check_interval_s=0.02)
 TOPIC = "persistent://public/default/t"
@@ -24,7 +24,7 @@ def settings():
 
 @pytest.fixture
 async def made():
-    async with machine() as one:
+    async with InProcessCluster() as one:
         yield one
 
 

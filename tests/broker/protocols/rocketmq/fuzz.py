@@ -11,9 +11,9 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.settings import RocketMqLimits
-from tests.broker.machine import machine
 from tests.broker.protocols.fuzzing import logged_errors, main
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, Raw, bodies, connected
+from tests.support.cluster import InProcessCluster
 
 TEXTS = ["", "a", "b", "a || b", "*", "n > 1", "a/b", "大", "\0", "rocketmq.id", "x" * 300]
 NUMBERS = [0, 1, 1, 2, 3, 4, 32, -1, 2**31 - 1, -(2**31)]
@@ -102,7 +102,7 @@ async def fuzz(seeds) -> None:
     limits = RocketMqLimits(lease_s=1, check_after_s=0, check_interval_s=0.1)
     with logged_errors() as errors:
         async with (
-            machine() as made,
+            InProcessCluster() as made,
             made.broker("b1", rocketmq_port=0, rocketmq=limits) as node,
             connected(node.rocketmq_address) as witness,
             connected(node.rocketmq_address) as raw,

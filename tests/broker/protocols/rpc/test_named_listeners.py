@@ -19,7 +19,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.broker_pb2_grpc import BrokerStub
 from magnetar.wire.listener_name import LISTENER_HEADER
 from magnetar.wire.options import CLIENT_OPTIONS
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/orders"
 
@@ -34,15 +34,20 @@ async def two_brokers(*, advertised_works: bool) -> AsyncIterator[BrokerNode]:
     own, other = free_address(), free_address()
     listeners = {"external": own, "balancer": other, "broken": free_address()}
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker(
-            "owner", own, None if advertised_works else free_address(), listeners=listeners
+            "owner",
+            listen=own,
+            advertised=None if advertised_works else free_address(),
+            listeners=listeners,
         ) as owner,
     ):
         assert owner.broker is not None
         await owner.broker.lookup(Principal("test"), TOPIC)
         async with made.broker(
-            "other", other, listeners=dict.fromkeys(("external", "balancer", "partial"), other)
+            "other",
+            listen=other,
+            listeners=dict.fromkeys(("external", "balancer", "partial"), other),
         ) as node:
             yield node
 
@@ -82,7 +87,7 @@ async def test_a_wrong_listener_name_is_refused() -> None:
 
 async def test_a_hand_off_names_the_new_owner_by_its_listener() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("new", listeners={"external": Address("gate", 1)}),
         made.broker("old") as old,
         Client(f"magnetar://{old.address}") as operator,
@@ -100,7 +105,7 @@ async def test_a_hand_off_names_the_new_owner_by_its_listener() -> None:
 async def test_the_lookup_over_http_takes_a_listener_name() -> None:
     path = "/lookup/v2/topic/persistent/public/default/orders?listenerName="
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", listeners={"external": Address("gate", 1)}) as node,
         aiohttp.ClientSession(f"http://{node.admin_address}") as http,
         http.get(path + "external") as known,

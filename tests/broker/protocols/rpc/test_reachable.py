@@ -14,7 +14,7 @@ from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from metadata.brokers import BrokerRepository
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 NOWHERE = Address("127.0.0.1", free_port())
 """Where nobody listens: an address of the broker that its clients cannot reach."""
@@ -27,7 +27,10 @@ def url_of(node: BrokerNode, port: int) -> str:
 @pytest.mark.parametrize("topic", ["orders", "non-persistent://public/default/orders"])
 async def test_a_client_is_served_where_it_came_in(topic: str) -> None:
     port = free_port()
-    async with machine() as made, made.broker("b1", Address("127.0.0.1", port), NOWHERE) as node:
+    async with (
+        InProcessCluster() as made,
+        made.broker("b1", listen=Address("127.0.0.1", port), advertised=NOWHERE) as node,
+    ):
         assert node.address == NOWHERE
         async with Client(url_of(node, port), operation_timeout_seconds=5) as client:
             consumer = await client.subscribe(topic, "s")
@@ -38,8 +41,8 @@ async def test_a_client_is_served_where_it_came_in(topic: str) -> None:
 async def test_a_client_of_the_first_release_asks_for_a_relay_and_is_served_too() -> None:
     port = free_port()
     async with (
-        machine() as made,
-        made.broker("b1", Address("127.0.0.1", port), NOWHERE),
+        InProcessCluster() as made,
+        made.broker("b1", listen=Address("127.0.0.1", port), advertised=NOWHERE),
         grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
     ):
         look_up: Any = channel.unary_unary("/magnetar.v1.Broker/Lookup")
@@ -70,8 +73,8 @@ async def test_a_broker_reaches_itself_whatever_it_is_known_by() -> None:
     """It copies dead letters to their topic as a client of its own."""
     port = free_port()
     async with (
-        machine() as made,
-        made.broker("b1", Address("127.0.0.1", port), NOWHERE) as node,
+        InProcessCluster() as made,
+        made.broker("b1", listen=Address("127.0.0.1", port), advertised=NOWHERE) as node,
         Client(url_of(node, port)) as client,
     ):
         consumer = await client.subscribe(
@@ -88,7 +91,10 @@ async def test_a_broker_reaches_itself_whatever_it_is_known_by() -> None:
 
 
 async def test_operators_get_the_admin_port_on_the_advertised_host() -> None:
-    async with machine() as made, made.broker("b1", advertised=Address("broker1", 0)) as node:
+    async with (
+        InProcessCluster() as made,
+        made.broker("b1", advertised=Address("broker1", 0)) as node,
+    ):
         session = made.store.open_session()
         registered = await BrokerRepository(session).get(node.settings.broker_id)
         await session.close()
@@ -99,7 +105,7 @@ async def test_operators_get_the_admin_port_on_the_advertised_host() -> None:
 
 
 async def test_a_broker_and_its_clients_speak_ipv6() -> None:
-    async with machine() as made, made.broker("b1", Address("::1", 0)) as node:
+    async with InProcessCluster() as made, made.broker("b1", listen=Address("::1", 0)) as node:
         assert str(node.address).startswith("[::1]:")
         async with Client(f"magnetar://{node.address}") as client:
             await (await client.create_producer("orders")).send(b"x")

@@ -29,9 +29,9 @@ from magnetar.wire.broker_pb2_grpc import BrokerStub
 from magnetar.wire.options import CLIENT_OPTIONS
 from tests.broker import tls_clients
 from tests.broker.access import guarded
-from tests.broker.machine import machine
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
@@ -105,13 +105,13 @@ class Proxy:
 
 @pytest.fixture
 async def cluster():
-    async with machine() as made, AsyncExitStack() as stack:
+    async with InProcessCluster() as made, AsyncExitStack() as stack:
         yield Cluster(made, stack)
 
 
 @pytest.fixture
 async def other_cluster():
-    async with machine(seed=2) as made, AsyncExitStack() as stack:
+    async with InProcessCluster(seed=2) as made, AsyncExitStack() as stack:
         yield Cluster(made, stack)
 
 

@@ -23,16 +23,16 @@ from magnetar.errors import ConnectionFailed
 from magnetar.links.connection import Owner
 from magnetar.outgoing_message import OutgoingMessage
 from serverlib.runtime.tls import Tls, TlsSettings
-from tests.broker.machine import Machine, machine
 from tests.broker.tls_clients import client, get, topic_of
 from tests.certificates import Authority
+from tests.support.cluster import InProcessCluster
 
 WAIT_MS = 30_000
 
 
 @pytest.fixture
-async def made() -> AsyncIterator[Machine]:
-    async with machine() as one:
+async def made() -> AsyncIterator[InProcessCluster]:
+    async with InProcessCluster() as one:
         yield one
 
 
@@ -42,7 +42,7 @@ def authority(tmp_path: Path) -> Authority:
 
 
 async def test_brokers_reach_each_other_with_mutual_tls(
-    made: Machine, authority: Authority
+    made: InProcessCluster, authority: Authority
 ) -> None:
     tls = authority.issue("broker", mutual=True)
     async with (
@@ -69,7 +69,7 @@ async def test_brokers_reach_each_other_with_mutual_tls(
 
 
 async def test_a_lookup_names_the_port_of_the_kind_that_the_client_uses(
-    made: Machine, authority: Authority, caplog: pytest.LogCaptureFixture
+    made: InProcessCluster, authority: Authority, caplog: pytest.LogCaptureFixture
 ) -> None:
     tls = authority.issue("broker", mode=TlsMode.PERMISSIVE)
     async with (
@@ -96,7 +96,7 @@ async def test_a_lookup_names_the_port_of_the_kind_that_the_client_uses(
 
 @pytest.mark.parametrize("owner_has_tls", [True, False])
 async def test_an_owner_without_the_clients_kind_of_port_is_reached_by_relay(
-    made: Machine, authority: Authority, owner_has_tls: bool
+    made: InProcessCluster, authority: Authority, owner_has_tls: bool
 ) -> None:
     both = authority.issue("both", mode=TlsMode.PERMISSIVE)
     strict = authority.issue("strict", mutual=True) if owner_has_tls else None
@@ -112,7 +112,7 @@ async def test_an_owner_without_the_clients_kind_of_port_is_reached_by_relay(
 
 
 async def test_the_gateway_reaches_an_owner_that_requires_tls(
-    made: Machine, authority: Authority
+    made: InProcessCluster, authority: Authority
 ) -> None:
     tls = authority.issue_for_servers("brokers", ec.generate_private_key(ec.SECP256R1()))
     async with made.broker("b1", tls=tls) as first, made.broker("b2", tls=tls) as owner:
@@ -128,7 +128,7 @@ async def test_the_gateway_reaches_an_owner_that_requires_tls(
 
 
 async def test_brokers_present_their_client_certificate_to_each_other(
-    made: Machine, authority: Authority
+    made: InProcessCluster, authority: Authority
 ) -> None:
     own = authority.issue("inner")
     public = replace(
@@ -149,7 +149,7 @@ async def test_brokers_present_their_client_certificate_to_each_other(
 
 
 async def test_a_certificate_for_another_host_is_refused(
-    made: Machine, authority: Authority
+    made: InProcessCluster, authority: Authority
 ) -> None:
     tls = authority.issue("broker", ("broker.test",))
     async with made.broker("b1", tls=tls) as node:
@@ -163,7 +163,7 @@ async def test_a_certificate_for_another_host_is_refused(
 
 
 async def test_clients_learn_what_mutual_tls_needs(
-    made: Machine, authority: Authority, tmp_path: Path
+    made: InProcessCluster, authority: Authority, tmp_path: Path
 ) -> None:
     anonymous = TlsSettings(trust_certs=authority.path)
     foreign = replace(Authority(tmp_path / "other").issue("alice"), trust_certs=authority.path)
@@ -190,7 +190,7 @@ async def test_clients_learn_what_mutual_tls_needs(
 
 
 async def test_new_certificates_and_authorities_need_no_restart(
-    made: Machine, authority: Authority, tmp_path: Path
+    made: InProcessCluster, authority: Authority, tmp_path: Path
 ) -> None:
     former = authority.issue("former")
     async with (
@@ -209,7 +209,7 @@ async def test_new_certificates_and_authorities_need_no_restart(
 
 
 async def test_a_client_reconnects_while_its_certificate_is_half_renewed(
-    made: Machine, authority: Authority
+    made: InProcessCluster, authority: Authority
 ) -> None:
     alice = authority.issue("alice")
     async with (

@@ -4,24 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
-from functools import partial
 
 import aiohttp
 import pytest
 
 from broker.schemas.confluent import registration, subjects
-from broker.settings import BrokerSettings
 from magnetar import Client
 from magnetar.errors import IncompatibleSchema
 from magnetar.schema import AvroSchema, StringSchema
 from metadata.schema_ids import SchemaIdRepository
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.machine import ANY_PORT
 from tests.broker.schemas.confluent.conftest import Api, body, reference
 from tests.broker.schemas.samples import V0, V1, info, record
-from tests.broker.service.administration.test_unclaimed_ledgers import restore
-from tests.features.embedded_cluster import EmbeddedCluster
 from tests.metadata.backups import copy_of
+from tests.support.cluster import ANY_PORT, ClusterOnDisk
 
 BREAKING = record(id="long", grams="int")
 ADDRESS = {**record("Address", city="string"), "namespace": "geo"}
@@ -400,18 +396,16 @@ async def test_an_id_follows_the_clock_so_a_lost_counter_repeats_none(made, api,
 
 
 @pytest.mark.extended
-async def test_ids_that_a_restore_lost_are_not_given_to_other_schemas(tmp_path, monkeypatch):
-    with_http = partial(BrokerSettings, admin_listen=ANY_PORT)
-    monkeypatch.setattr("tests.features.embedded_cluster.BrokerSettings", with_http)
-    async with EmbeddedCluster(tmp_path) as cluster:
+async def test_ids_that_a_restore_lost_are_not_given_to_other_schemas(tmp_path):
+    async with ClusterOnDisk(tmp_path, admin_listen=ANY_PORT) as cluster:
         async with Client(cluster.service_url) as sdk:
             api = Api(next(iter(cluster.brokers.values())))
             kept = await api.register("s", V0)
-            backup = await copy_of(cluster.metadata.open_session())
+            backup = await cluster.backup()
             lost = [await api.register(f"s{n}", record(f"R{n}")) for n in range(200)]
             await (await sdk.create_producer("t")).send(b"makes the restore noticeable")
 
-        await restore(cluster, backup)
+        await cluster.restore(backup, crash=False)
 
         api = Api(next(iter(cluster.brokers.values())))
         assert await api.register("s", V1) > max(lost)

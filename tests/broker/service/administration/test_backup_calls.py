@@ -21,8 +21,8 @@ from magnetar.errors import (
 from magnetar.wire import admin_pb2 as pb
 from tests.broker.access.guarded import SECRET, access, client
 from tests.broker.backing_up import BACKUP_LIMITS, ended
-from tests.broker.machine import machine
 from tests.memory_objects import MemoryObjects
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
@@ -32,7 +32,7 @@ async def nodes(monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     monkeypatch.setattr("ledger.backup.runner.PROGRESS_INTERVAL_S", 0.005)
     store = MemoryObjects()
-    async with machine() as made, AsyncExitStack() as stack:
+    async with InProcessCluster() as made, AsyncExitStack() as stack:
         first, second = [
             await stack.enter_async_context(
                 made.broker(name, access=access(), object_store=objects, backup=BACKUP_LIMITS)

@@ -16,7 +16,7 @@ from magnetar.errors import InvalidArgument
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.rocketmq import raw as rocketmq
-from tests.features.embedded_cluster import BROKERS, EmbeddedCluster, Options
+from tests.support.cluster import BROKERS, ClusterOnDisk
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -25,8 +25,9 @@ OWNER, OTHER = BROKERS
 
 @pytest.fixture
 async def cluster(tmp_path):
-    options = Options(amqp_port=0, kafka_port=0, mqtt_port=0, rocketmq_port=0)
-    async with EmbeddedCluster(tmp_path, options, [OWNER]) as running:
+    async with ClusterOnDisk(
+        tmp_path, stopped=[OTHER], amqp_port=0, kafka_port=0, mqtt_port=0, rocketmq_port=0
+    ) as running:
         yield running
 
 

@@ -12,10 +12,10 @@ from broker.service.administration.stats import unloaded_stats
 from magnetar import Client
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, NotSupported
-from tests.broker.machine import machine
 from tests.broker.offloading import OFFLOAD_LIMITS
 from tests.broker.tiers import ORDERS, Tiers, tiers
 from tests.memory_objects import MemoryObjects
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
@@ -120,7 +120,7 @@ async def test_without_a_store_a_request_is_refused_and_a_policy_is_an_error(tmp
 async def test_the_command_waits_for_the_owner_and_reports_its_failure() -> None:
     objects = MemoryObjects()
     options = {"object_store": objects, "offload": OFFLOAD_LIMITS}
-    async with machine() as made, made.broker("b1", **options) as owner:
+    async with InProcessCluster() as made, made.broker("b1", **options) as owner:
         async with Client(f"magnetar://{owner.address}") as client:
             await (await client.create_producer("t")).send(b"a")
 

@@ -12,8 +12,7 @@ from magnetar import Client
 from magnetar.admin.values import UnclaimedLedger
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
 from tests.chaos.traffic import read_log
-from tests.features.embedded_cluster import BOOKIES, BROKERS, EmbeddedCluster
-from tests.metadata.backups import copy_of, restored
+from tests.support.cluster import COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually
 
 LIMIT_S = 60.0
@@ -38,28 +37,16 @@ async def with_messages(client: Client, count: int, holds: str = MESSAGES) -> li
             await asyncio.sleep(0.1)
 
 
-async def restore(cluster: EmbeddedCluster, backup: dict[str, bytes]) -> None:
-    """Stop everything, put the backup in place, start everything."""
-    for name in (*BROKERS, *BOOKIES):
-        await cluster._stop(name)
-    assert cluster.metadata is not None
-    await cluster.metadata.close()
-    cluster.metadata = await restored(backup)
-    for name in (*BOOKIES, *BROKERS):
-        await cluster.restart(name)
-
-
 @pytest.mark.extended
 async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path) -> None:
-    async with EmbeddedCluster(tmp_path) as cluster:
-        assert cluster.metadata is not None
+    async with ClusterOnDisk(tmp_path, bookie=COLLECTING_BOOKIE) as cluster:
         async with Client(cluster.service_url) as client:
             old = await publish(client, "old", 10)
-            backup = await copy_of(cluster.metadata.open_session())
+            backup = await cluster.backup()
             salaries = await publish(client, "salaries", 20)
             await publish(client, "patients", 30)
 
-        await restore(cluster, backup)
+        await cluster.restore(backup, crash=False)
 
         async with Client(cluster.service_url) as client:
             ledgers = client.admin.ledgers
@@ -84,9 +71,8 @@ async def test_topics_newer_than_a_backup_are_adopted_or_dropped(tmp_path: Path)
 @pytest.mark.extended
 @pytest.mark.parametrize("with_log", [False, True])
 async def test_compacted_messages_are_adopted(tmp_path: Path, with_log: bool) -> None:
-    async with EmbeddedCluster(tmp_path) as cluster:
-        assert cluster.metadata is not None
-        backup = await copy_of(cluster.metadata.open_session())
+    async with ClusterOnDisk(tmp_path, bookie=COLLECTING_BOOKIE) as cluster:
+        backup = await cluster.backup()
         async with Client(cluster.service_url) as client, client.create_producer("t") as producer:
             for key, value in ("a1", "b1", "a2"):
                 await producer.send(value.encode(), partition_key=key)
@@ -98,7 +84,7 @@ async def test_compacted_messages_are_adopted(tmp_path: Path, with_log: bool) ->
             await eventually(is_compacted, timeout_s=LIMIT_S)
             await producer.send(b"2", partition_key="b")
 
-        await restore(cluster, backup)
+        await cluster.restore(backup, crash=False)
 
         async with Client(cluster.service_url) as client:
             found = await with_messages(client, 1, COMPACTED)

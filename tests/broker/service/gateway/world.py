@@ -12,7 +12,7 @@ from broker.node import BrokerNode
 from magnetar import Client, InitialPosition
 from magnetar.wire import messaging_pb2 as pb
 from magnetar.wire.messaging_pb2_grpc import MessagingStub
-from tests.broker.machine import Machine, machine
+from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
@@ -64,7 +64,7 @@ class Caller:
 class Pair:
     """`near` owns TOPIC (or its first partition) once it is created, and `far` does not."""
 
-    def __init__(self, made: Machine, callers: list[Caller], client: Client) -> None:
+    def __init__(self, made: InProcessCluster, callers: list[Caller], client: Client) -> None:
         self.machine = made
         self.near, self.far = callers
         self.client = client
@@ -90,7 +90,7 @@ class Pair:
 
 @asynccontextmanager
 async def pair(seed: int = 1, client_options: dict | None = None, **options) -> AsyncIterator[Pair]:
-    async with machine(seed) as made, AsyncExitStack() as stack:
+    async with InProcessCluster(seed=seed) as made, AsyncExitStack() as stack:
         callers = []
         for name in ("b1", "b2"):
             node = await stack.enter_async_context(made.broker(name, **options))

@@ -12,9 +12,9 @@ from magnetar.admin.backup_values import TopicRestore
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 from tests.broker.backing_up import BACKUP_LIMITS
-from tests.broker.machine import Machine, machine
 from tests.broker.offloading import OFFLOAD_LIMITS
 from tests.memory_objects import MemoryObjects, flipped
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 WAIT_MS = 20_000
@@ -24,7 +24,7 @@ SETTINGS = {"backup": BACKUP_LIMITS, "offload": replace(OFFLOAD_LIMITS, block_by
 
 @dataclass
 class Site:
-    machine: Machine
+    machine: InProcessCluster
     node: BrokerNode
     client: Client
     objects: MemoryObjects
@@ -42,7 +42,7 @@ async def site(monkeypatch):
     monkeypatch.setattr("ledger.backup.restore_reader.FIRST_DELAY_S", 0.001)
     objects = MemoryObjects()
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", object_store=objects, kafka_port=0, mqtt_port=0, **SETTINGS) as node,
         Client(f"magnetar://{node.address}") as client,
     ):

@@ -8,9 +8,9 @@ import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.dead_letter import MAX_LEVELS, DeadLetter, with_dead_letter, without_dead_letter
-from tests.broker.machine import machine
 from tests.broker.served import served
 from tests.broker.world import world
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 FIRST, SECOND = "orders-billing-dead", "orders-billing-dead-triage-dead"
@@ -74,7 +74,7 @@ async def test_it_goes_back_level_by_level() -> None:
 )
 async def test_one_that_fails_everywhere_comes_to_rest(steps) -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):

@@ -16,9 +16,9 @@ from magnetar.entry import encode_batch
 from magnetar.errors import OperationTimeout
 from magnetar.sending.producer_core import ProducerCore
 from magnetar.wire import broker_pb2 as pb
-from tests.broker.machine import machine
 from tests.broker.topic.rates.conftest import Limited
 from tests.broker.world import TOPIC, Publisher, TestClock, settle
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
@@ -103,7 +103,7 @@ async def test_frames_with_an_unknown_field_wait_too(limited: Limited) -> None:
 async def test_a_redrive_fits_its_batches_to_the_rate_of_its_target(rate: dict[str, int]) -> None:
     """One large batch would hold up the target's other producers, and outlast the patience."""
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as node,
         Client(f"magnetar://{node.address}") as client,
     ):

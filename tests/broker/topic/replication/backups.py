@@ -9,10 +9,11 @@ from unittest.mock import patch
 
 from magnetar import Client, InitialPosition
 from magnetar.runtime.clock import SystemClock
+from metadata.embedded.store import EmbeddedStore
 from metadata.restorations import Restorations
 from tests.bookie.memory_disk import MemoryDisk
-from tests.broker.machine import machine
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, Cluster
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"
@@ -32,7 +33,9 @@ class Restorable(Cluster):
         if metadata is not None:
             shutil.copytree(metadata, self._metadata)
         enter = self._running.enter_async_context
-        self.machine = await enter(machine(self.name, self._metadata, self._disk))
+        store = EmbeddedStore.open(self._metadata)
+        self.machine = await enter(InProcessCluster(seed=self.name, store=store, bookies=()))
+        await self.machine.start_bookie("k1", self._disk)
         if is_noticed:
             session = self.machine.store.open_session()
             await Restorations(session).note_whole(SystemClock().wall_ms())

@@ -18,7 +18,7 @@ from magnetar.runtime.clock import SystemClock
 from metadata.levels import LEVEL
 from tenants.policies import PolicyValue
 from tenants.shared_settings import SharedSettings
-from tests.broker.machine import Machine, machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
@@ -33,7 +33,7 @@ LIMITS = BrokerLimits(
 @dataclass
 class Cluster:
     name: str
-    machine: Machine
+    machine: InProcessCluster
     node: BrokerNode
     client: Client
 
@@ -118,7 +118,7 @@ async def clusters(
     async with AsyncExitStack() as stack:
         made = []
         for name in names:
-            ground = await stack.enter_async_context(machine(name))
+            ground = await stack.enter_async_context(InProcessCluster(seed=name))
             node = await stack.enter_async_context(ground.broker("b1", **settings))
             client = await stack.enter_async_context(Client(f"magnetar://{node.address}"))
             await client.admin.clusters.rename(name)

@@ -5,7 +5,7 @@ import pytest
 from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.retention.holds import SKIPPED
 from magnetar import Client, InitialPosition
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/orders"
 MINUTE_MS = 60_000
@@ -13,7 +13,7 @@ MINUTE_MS = 60_000
 
 @pytest.fixture
 async def node():
-    async with machine() as host, host.broker("b1") as running:
+    async with InProcessCluster() as host, host.broker("b1") as running:
         yield running
 
 

@@ -9,13 +9,13 @@ from magnetar import Client
 from magnetar.cli.app import app
 from magnetar.cli.messaging import load
 from magnetar.errors import ResourceExists
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 
 @pytest.fixture
 async def url():
-    async with machine() as host, host.broker("b1") as node:
+    async with InProcessCluster() as host, host.broker("b1") as node:
         yield f"magnetar://{node.address}"
 
 

@@ -20,9 +20,9 @@ import aiohttp
 from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar import AuthenticationToken, Client
 from magnetar.enums import TlsMode
-from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import enforced, token_of
 from tests.certificates import Authority
+from tests.support.cluster import InProcessCluster
 
 PORTS = {f"{one.protocol}_port": 0 for one in FAMILIES.values() if one.usual_port}
 PASSWORD = "open sesame"
@@ -115,7 +115,7 @@ async def reader_of(set_up: SetUp, folder: Path) -> AsyncIterator[Reader]:
     tls = set_up.tls and authority.issue("broker", mode=set_up.tls)
     settings = {"access": enforced(folder) if set_up.login else None, "tls": tls, **PORTS}
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", **settings) as node,
         made.broker("b2", **settings),
         Client(

@@ -10,7 +10,6 @@ import pytest
 from broker.protocols.http.console.addresses import outside_addresses, requested_address
 from broker.protocols.http.console.pages.connect_pages import FAMILIES
 from magnetar.runtime.network import Address
-from tests.broker.machine import machine
 from tests.broker.protocols.http.console.first_programs import (
     SET_UPS,
     SetUp,
@@ -25,6 +24,7 @@ from tests.broker.protocols.http.console.world import (
     tenant_of,
 )
 from tests.programs import needs
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 extended = pytest.mark.extended
@@ -42,7 +42,7 @@ async def test_each_program_publishes_and_receives(set_up: SetUp, tmp_path: Path
 @pytest.mark.extended
 async def test_a_port_has_its_advertised_address_or_names_its_option() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", advertised=Address("localhost", 0), mqtt_port=0) as node,
         Visitor(f"http://{node.admin_address}/console/") as visitor,
     ):
@@ -62,7 +62,7 @@ async def test_the_addresses_work_from_where_the_browser_is(tmp_path: Path) -> N
     options = {"published_addresses": tmp_path, "amqp_port": 0, "kafka_port": 0}
     listeners = {"near": Address("127.0.0.1", 7003), "far": Address("far.invalid", 7004)}
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", kafka_listeners=listeners, **options) as node,
         aiohttp.ClientSession(f"http://{node.admin_address}") as http,
     ):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -15,8 +14,6 @@ from pathlib import Path
 import aiohttp
 from yarl import URL
 
-from bookie.node import BookieNode
-from bookie.settings import BookieSettings
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.features.groups.api import Caller, Commit
@@ -25,16 +22,10 @@ from broker.protocols.http.console.page import url
 from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import NotOwner
-from magnetar.ids import BookieId
-from magnetar.runtime.clock import SystemClock
 from magnetar.topic import TopicName
 from magnetar.users import hash_of
-from serverlib.runtime.tcp import TcpNetwork
-from tests.bookie.harness import LIMITS
-from tests.bookie.memory_disk import MemoryDisk
-from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import enforced, token_of
-from tests.sim.memory_index import MemoryIndex
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 PASSWORD = "sésame: open"
@@ -192,22 +183,7 @@ async def in_process(folder: Path, **settings: object) -> AsyncIterator[World]:
     """Run two brokers and three bookies in this process."""
     (folder / "users").write_text(f"root:{hash_of(PASSWORD)}\n")
     access = replace(enforced(folder), users_file=str(folder / "users"))
-    async with machine() as made, AsyncExitStack() as stack:
-        for name in ("k2", "k3"):
-            session = made.store.open_session()
-            stack.push_async_callback(session.close)
-            bookie = BookieNode(
-                BookieSettings(BookieId(name), limits=LIMITS),
-                session,
-                TcpNetwork(),
-                MemoryDisk(),
-                MemoryIndex(),
-                SystemClock(),
-                random.Random(name),
-                on_fatal=lambda _error: None,
-            )
-            await bookie.start()
-            stack.push_async_callback(bookie.stop)
+    async with InProcessCluster(bookies=("k1", "k2", "k3")) as made, AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(made.broker(name, access=access, **settings))
             for name in ("b1", "b2")

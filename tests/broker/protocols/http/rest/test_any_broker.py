@@ -10,9 +10,9 @@ import pytest
 from broker.protocols.http.rest.routes import ROUTES
 from magnetar import Client
 from magnetar.dead_letter import REDRIVE
-from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import Rest
 from tests.memory_objects import MemoryObjects
+from tests.support.cluster import InProcessCluster
 
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 ABSENT = ("group", "clientId", "mqttTopic", "subject", "connection")
@@ -39,7 +39,7 @@ def without_rates(value: Any) -> Any:
 @pytest.mark.extended
 async def test_two_brokers_give_the_same_responses() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", object_store=(objects := MemoryObjects())) as one,
         made.broker("b2", object_store=objects) as other,
         Client(f"magnetar://{one.address}") as client,

@@ -9,8 +9,8 @@ import pytest
 
 from magnetar import Client
 from magnetar.dead_letter import REDRIVE, DeadLetter
-from tests.broker.machine import machine
 from tests.broker.protocols.http.rest.world import Rest, rest
+from tests.support.cluster import InProcessCluster
 
 LATEST = {"ledgerId": 2**63 - 1, "entryId": 2**63 - 1, "partitionIndex": -1}
 
@@ -328,7 +328,7 @@ async def test_subscriptions_are_moved_and_peeked() -> None:
 
 async def test_any_broker_unloads_a_topic_and_its_clients_go_on() -> None:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1") as owner,
         made.broker("b2") as other,
         Client(f"magnetar://{owner.address}") as client,

@@ -13,7 +13,7 @@ from broker.node import BrokerNode
 from broker.settings import AccessSettings
 from magnetar.enums import AccessControlMode
 from magnetar.tokens import Key
-from tests.broker.machine import machine
+from tests.support.cluster import InProcessCluster
 
 SECRET = b"a secret of thirty-two bytes or more"
 
@@ -51,7 +51,7 @@ class Rest:
 @asynccontextmanager
 async def rest(access: AccessSettings | None = None, **settings) -> AsyncIterator[Rest]:
     async with (
-        machine() as made,
+        InProcessCluster() as made,
         made.broker("b1", access=access, **settings) as node,
         aiohttp.ClientSession() as http,
     ):

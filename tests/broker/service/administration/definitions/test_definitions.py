@@ -17,9 +17,9 @@ from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Unauthorized
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
-from tests.broker.machine import machine
 from tests.broker.peers.sites import sites
 from tests.broker.service.administration.definitions import installation
+from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 __all__ = ["made"]
@@ -83,7 +83,7 @@ async def test_clients_behave_as_with_rabbitmq_and_a_second_site_gets_the_same(
     first = await admin.exchanges.export_definitions()
     monkeypatch.setattr("broker.protocols.rpc.administration.definition_calls.STEP_S", 0)
     async with (
-        machine() as other,
+        InProcessCluster() as other,
         other.broker("b2", access=access()) as site,
         client(site, "root") as root,
     ):
