@@ -22,6 +22,30 @@ from server.garbage_collection import YOUNG_OBJECTS
 
 pytest_plugins = ["tests.programs", "tests.s3_server"]
 
+# pytest explains a failed assertion only in test files, in conftest.py and in these modules.
+pytest.register_assert_rewrite(
+    "tests.bookie.endless_writer",
+    "tests.bookie.served",
+    "tests.broker.access.open_connections",
+    "tests.broker.freeing",
+    "tests.broker.protocols.http.console.kafka_groups",
+    "tests.broker.protocols.kafka.admin_requests",
+    "tests.broker.protocols.kafka.confluent_calls",
+    "tests.broker.protocols.kafka.scram",
+    "tests.broker.protocols.kafka.secured",
+    "tests.broker.protocols.kafka.sharing",
+    "tests.broker.protocols.kafka.transacting",
+    "tests.broker.protocols.mqtt.offline_sessions",
+    "tests.broker.protocols.mqtt.retaining",
+    "tests.broker.protocols.pulsar.transacting",
+    "tests.broker.schemas.confluent.serializing",
+    "tests.client.cli.admin_shell",
+    "tests.interop.kafka_clients.tools",
+    "tests.interop.rabbitmq_clients.scenarios",
+    "tests.ledger.scripted_bookie",
+    "tests.ledger.virtual_time",
+)
+
 REPOSITORY = Path(__file__).resolve().parent.parent
 
 # The same examples in every run, and no verdict that depends on how busy the machine is.

@@ -25,7 +25,7 @@ from metadata.ledgers import LedgerRepository
 from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.place import SETTINGS, Place
-from tests.bookie.test_server import BOOKIE, Client, connect
+from tests.bookie.served import BOOKIE, Client, connect
 from tests.support.waiting import eventually
 
 QUIET = replace(LIMITS, idle_mark_s=60, index_pause_s=10, space_check_interval_s=60)

@@ -14,7 +14,7 @@ from bookie.limits import GIB, MIB, TIB, BookieLimits, ServerLimits
 from bookie.pace import ENTRIES_PER_TURN, ReadTurns
 from ledger.wire import ReadLacRequest, ReadRequest, Status, encode_read, encode_read_lac
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
-from tests.bookie.test_server import connect, serving
+from tests.bookie.served import connect, serving
 from tests.support.waiting import eventually
 
 

@@ -18,7 +18,7 @@ from metadata.backups import BackupState, DeferredLedgers
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.backing_up import BACKUP_LIMITS, ended, restore
-from tests.broker.test_backups import backlog
+from tests.broker.backup_fixtures import backlog
 from tests.broker.tls_clients import client, topic_of
 from tests.broker.world import world
 from tests.certificates import Authority

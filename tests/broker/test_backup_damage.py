@@ -11,8 +11,8 @@ from metadata.backups import BackupState
 from serverlib.runtime.object_store import ObjectStoreError, StoreThrottled
 from tenants.policies import TopicPolicies
 from tests.broker.backing_up import backed_up, broker
+from tests.broker.backup_fixtures import made, segments
 from tests.broker.offloading import filled
-from tests.broker.test_backups import made, segments
 from tests.broker.world import TOPIC, Publisher
 from tests.memory_objects import flipped
 

@@ -18,8 +18,8 @@ from metadata.embedded.store import EmbeddedSession
 from metadata.topics import TopicRepository
 from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
+from tests.broker.backup_fixtures import backlog, made, segments, target
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded
-from tests.broker.test_backups import backlog, made, segments, target
 from tests.broker.world import TOPIC, Publisher, world
 from tests.memory_objects import MemoryObjects, flipped
 from tests.support.waiting import eventually

@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from broker.api.requests import InitialPosition
 from ledger.backup.participant import CutRequest, CutStep
 from ledger.position import Position
 from magnetar.errors import ConnectionFailed, ResourceExists, ResourceInUse
@@ -14,37 +13,13 @@ from metadata import paths
 from metadata.backups import BackupState, unfinished_restore
 from serverlib.runtime.object_store import ObjectStoreError
 from tests.broker.backing_up import backed_up, broker, ended, restore
+from tests.broker.backup_fixtures import EARLIEST, backlog, made, segments, target
 from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers
-from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle, world
+from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, settle
 from tests.memory_objects import MemoryObjects, flipped
 from tests.support.waiting import eventually
 
-EARLIEST = InitialPosition.EARLIEST
-
-
-@pytest.fixture
-async def made():
-    async with world() as one:
-        yield one
-
-
-@pytest.fixture
-async def target():
-    async with world() as one:
-        yield one
-
-
-def segments(objects):
-    return {key for key in objects.objects if key.startswith("backups/") and "/ledgers/" in key}
-
-
-async def backlog(node, name="s", topic=TOPIC):
-    """Return what the subscription gets before a new message."""
-    await node.topic(topic)
-    subscriber = await Subscriber.open(node, name, topic=topic, initial_position=EARLIEST)
-    await (await Publisher.open(node, topic=topic)).publish(b"end")
-    await eventually(lambda: b"end" in subscriber.payloads)
-    return subscriber.payloads[:-1]
+__all__ = ["made", "target"]
 
 
 async def test_a_restore_has_the_messages_ids_and_positions_of_the_moment(made, target):

@@ -5,10 +5,7 @@ If one stays, something still refers to it, or a new cycle needs a call of `free
 
 from __future__ import annotations
 
-import gc
-import logging
 import weakref
-from collections import Counter
 from contextlib import ExitStack, suppress
 from datetime import timedelta
 
@@ -24,53 +21,23 @@ from broker.protocols.mqtt.connection import MqttConnection
 from broker.protocols.pulsar.connection import PulsarConnection
 from broker.protocols.rpc.consumer_stream import ConsumerStream
 from broker.protocols.rpc.producer_stream import ProducerStream
-from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.log.topic_log import TopicLog
-from broker.topic.publishing.producer_session import ProducerSession
-from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from ledger.managed_log import ManagedLog
 from magnetar import AuthenticationToken
 from magnetar.errors import CorruptRecord, NotOwner
 from metadata.brokers import AMQP, KAFKA, MQTT
 from serverlib.runtime.cycles import breaking_cycles
 from tests.broker.access.guarded import KEY, SECRET, access
+from tests.broker.freeing import SESSIONS, TOPICS, assert_freed, no_collector, watch
 from tests.broker.protocols.pulsar.cluster import running_cluster
 from tests.broker.topic.replication import clusters as replicated
 from tests.broker.world import TOPIC, Publisher, Subscriber, positions_of, world
 from tests.ports.case import BOTH, Case, denied
 from tests.ports.drivers import DRIVERS, WAIT_S
-from tests.support.waiting import WaitTimeout, eventually
 
-SESSIONS = ProducerSession, ConsumerSession, Subscription
-TOPICS = Topic, TopicLog, ManagedLog, *SESSIONS
+__all__ = ["no_collector"]
+
 CONNECTIONS = AmqpConnection, KafkaConnection, MqttConnection, PulsarConnection
 STREAMS = ConsumerStream, ProducerStream
-
-
-def watch(*kinds: type) -> list[weakref.ref]:
-    """Return weak references to this test's objects of these types."""
-    return [weakref.ref(value) for value in gc.get_objects(generation=0) if type(value) in kinds]
-
-
-async def assert_freed(watched: list[weakref.ref]) -> None:
-    with suppress(WaitTimeout):
-        await eventually(lambda: all(reference() is None for reference in watched))
-    assert not Counter(type(kept()).__name__ for kept in watched if kept() is not None)
-
-
-@pytest.fixture(autouse=True)
-def no_collector(monkeypatch):
-    monkeypatch.setattr("serverlib.runtime.cycles.MAX_DELAY_S", 0.02)
-    monkeypatch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.1)
-    monkeypatch.setattr("broker.service.monitoring.history.INTERVAL_MS", 200)
-    monkeypatch.setattr("serverlib.runtime.cycles.CLOSES_PER_GROUP", 1)  # the hardest case
-    gc.collect(0)
-    gc.disable()
-    logging.disable()  # pytest would keep the errors that are logged
-    yield
-    logging.disable(logging.NOTSET)
-    gc.enable()
 
 
 @pytest.fixture

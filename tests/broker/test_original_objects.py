@@ -19,9 +19,9 @@ from metadata.cluster import decode_cluster, encode_cluster
 from metadata.original import Original, decode_original, encode_original
 from metadata.restorations import Restorations
 from tests.broker.backing_up import backed_up, broker, restore
+from tests.broker.backup_fixtures import backlog, made, target
 from tests.broker.offloading import PAYLOADS, filled, moved_to_store
 from tests.broker.restoring import administration
-from tests.broker.test_backups import backlog, made, target
 from tests.broker.world import TOPIC, Publisher
 from tests.memory_objects import flipped
 from tests.support.waiting import eventually

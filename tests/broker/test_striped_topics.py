@@ -10,8 +10,8 @@ from metadata.backups import BackupState
 from server.tools.fsck import count_copies
 from tenants.policies import TopicPolicies
 from tests.broker.backing_up import backed_up, broker, restore
+from tests.broker.backup_fixtures import backlog
 from tests.broker.offloading import PAYLOADS, moved_to_store
-from tests.broker.test_backups import backlog
 from tests.broker.world import Publisher, Subscriber, world
 from tests.ledger.cluster import LIMITS
 from tests.ledger.repairing import entries_on, repair_parts

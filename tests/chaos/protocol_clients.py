@@ -38,6 +38,7 @@ ERRORS = (
     Refused,
     OSError,
 )
+PATIENCE_S = 120
 
 
 class Family:

@@ -16,7 +16,7 @@ from demo.cluster import ProcessCluster
 from demo.processes import stop
 from magnetar import sync
 from magnetar.errors import MagnetarError
-from tests.chaos.test_pulsar_clients import PATIENCE_S
+from tests.chaos.protocol_clients import PATIENCE_S
 from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer
 

@@ -13,13 +13,13 @@ from demo.cluster import ProcessCluster
 from magnetar import sync
 from magnetar.errors import MagnetarError
 from tests.broker.protocols.pulsar.cluster import SILENT
+from tests.chaos.protocol_clients import PATIENCE_S
 from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 TOPIC = "persistent://public/default/orders"
-PATIENCE_S = 120
 
 
 class Traffic:

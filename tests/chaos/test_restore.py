@@ -39,12 +39,12 @@ from tests.chaos.protocol_clients import (
 )
 from tests.server.commands import run, succeed
 from tests.server.standalone import ENVIRONMENT, standalone
-from tests.server.tools.test_restore_command import WAIT_S
 from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import running_zookeeper
 
 __all__ = ["standalone"]
 
+WAIT_S = 90
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 ROOT, *TOKENS = (KEY.sign({"sub": role}) for role in ("root", "writer", "reader"))

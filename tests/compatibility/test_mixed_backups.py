@@ -9,7 +9,7 @@ import pytest
 from demo.cluster import READY, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
-from tests.compatibility.test_mixed_queues import old_cluster
+from tests.compatibility.mixed import old_cluster
 
 __all__ = ["old_cluster"]
 pytestmark = pytest.mark.slow

@@ -20,7 +20,7 @@ from metadata.open import open_store
 from metadata.store import child_names
 from serverlib.runtime.tcp import TcpNetwork
 from tests.chaos.traffic import read_log
-from tests.compatibility.test_mixed_sites import NAMESPACE, join
+from tests.compatibility.mixed import NAMESPACE, join
 from tests.releases import unpack
 from tests.support.waiting import eventually
 

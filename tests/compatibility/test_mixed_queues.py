@@ -9,24 +9,18 @@ from urllib.request import urlopen
 import pytest
 
 from broker.protocols.amqp.methods import Method
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
+from demo.cluster import READY, magnetar, tree_environment
 from demo.ports import LOOPBACK, free_port
 from demo.processes import start, stop
 from magnetar.runtime.network import Address
 from tests.broker.protocols.amqp.raw import connected
 from tests.broker.protocols.http.rabbitmq.conftest import Api
-from tests.releases import unpack
+from tests.compatibility.mixed import old_cluster
+
+__all__ = ["old_cluster"]
 
 pytestmark = pytest.mark.slow
 TO_DEAD = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
-
-
-@pytest.fixture(scope="module")
-def old_cluster(tmp_path_factory):
-    tree = tmp_path_factory.mktemp("release")
-    environment = unpack("0.3.0", tree)
-    with ProcessCluster(tree / "cluster", brokers=1, environment=environment, amqp=True) as cluster:
-        yield cluster
 
 
 @pytest.fixture(scope="module")

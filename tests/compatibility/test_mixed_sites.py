@@ -6,7 +6,6 @@ import asyncio
 import subprocess
 import sys
 from contextlib import ExitStack
-from itertools import permutations
 from random import Random
 
 import pytest
@@ -18,12 +17,12 @@ from magnetar import Client
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.runtime.network import Address
 from tests.broker.protocols.kafka.raw import connected
+from tests.compatibility.mixed import NAMESPACE, join
 from tests.releases import unpack
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
-NAMESPACE = "public/default"
 OLDER_READER = """
 import sys, magnetar.sync
 with magnetar.sync.Client(sys.argv[1]) as client:
@@ -51,15 +50,6 @@ def urls(tmp_path, kafka_ports):
             child.wait_until_ready(READY)
             found[name] = f"magnetar://{LOOPBACK}:{port}"
         yield found
-
-
-async def join(clients, urls, source) -> None:
-    for name in clients:
-        await clients[name].admin.clusters.rename(name)
-    for name, other in permutations(clients):
-        await clients[name].admin.clusters.create(other, urls[other])
-    policies = {"replication_clusters": "old,new", "active_cluster": source}
-    await clients[source].admin.policies.set(policies, namespace=NAMESPACE)
 
 
 async def fail_over(client, target):

@@ -15,9 +15,9 @@ from magnetar import Client
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import SystemClock
 from tests.broker.protocols.kafka import raw as kafka
-from tests.broker.protocols.kafka.test_share_groups import has_nothing, take
+from tests.broker.protocols.kafka.sharing import has_nothing, take
 from tests.broker.protocols.mqtt import raw as mqtt
-from tests.broker.protocols.mqtt.test_retained import NAMES
+from tests.broker.protocols.mqtt.retaining import NAMES
 from tests.compatibility import write_backup
 from tests.compatibility.conftest import RELEASES, unpack
 from tests.compatibility.write_backup import DENIAL, OFFLOADED, PATTERNS, SALES, alarms

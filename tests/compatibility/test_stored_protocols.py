@@ -15,7 +15,7 @@ from magnetar.errors import IncompatibleSchema
 from magnetar.runtime.clock import SystemClock
 from server.folder_identity import renew_identity
 from tests.broker.protocols.kafka import raw as kafka
-from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
+from tests.broker.protocols.kafka.transacting import Producer, committed_values, stable_offset
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.compatibility.conftest import SINCE_0_3
 from tests.compatibility.write_protocols import (

@@ -22,9 +22,9 @@ from magnetar import Client
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.exchange_values import QueuePolicy
 from tests.broker.protocols.kafka import raw as kafka
-from tests.broker.protocols.kafka.test_share_groups import take
+from tests.broker.protocols.kafka.sharing import take
 from tests.broker.protocols.mqtt import raw as mqtt
-from tests.broker.protocols.mqtt.test_retained import NAMES, SMALL, retain
+from tests.broker.protocols.mqtt.retaining import NAMES, SMALL, retain
 from tests.compatibility.write_protocols import Server, running
 from tests.server.commands import succeed
 from tests.sim.kafka import wire

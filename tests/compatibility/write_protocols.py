@@ -28,7 +28,7 @@ from magnetar import TOMBSTONE, Client, ConsumerType, InitialPosition
 from magnetar.runtime.network import Address
 from magnetar.schema import AvroSchema
 from tests.broker.protocols.kafka import raw as kafka
-from tests.broker.protocols.kafka.test_transactions import Producer
+from tests.broker.protocols.kafka.transacting import Producer
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from demo.flights import DataUnavailable, archive
+from tests.demo.processes import REPOSITORY, children_of
 
-REPOSITORY = Path(__file__).resolve().parents[2]
 FLIGHTS = 30_000
 LIMIT_S = 150.0
 
@@ -35,10 +35,6 @@ def start(report: Path, **environment: str) -> subprocess.Popen[str]:
         command, cwd=REPOSITORY, env={**os.environ, **environment}, stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT, text=True,
     )  # fmt: skip
-
-
-def children_of(pid: int) -> list[int]:
-    return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
 def test_two_kills_lose_nothing(tmp_path: Path) -> None:

@@ -19,7 +19,7 @@ from demo import playground_clients as others
 from demo.playground import ORDERS, PAYMENTS, REMINDERS
 from magnetar import Client
 from tests.broker.protocols.http.console.world import Visitor
-from tests.demo.test_demo import REPOSITORY, children_of
+from tests.demo.processes import REPOSITORY, children_of
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]

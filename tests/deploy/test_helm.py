@@ -22,7 +22,7 @@ from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.pods import Object, as_compose_file, of_kind
 from tests.deploy.project import Project, output_of
-from tests.deploy.test_image_scripts import program, run
+from tests.deploy.stub_programs import program, run
 from tests.programs import needs
 from tests.releases import COMMITS, extract
 from tests.support.waiting import eventually_blocking

@@ -7,30 +7,13 @@ import hashlib
 import os
 import re
 import runpy
-import subprocess
 
 import pytest
 
 from tests.deploy.compose_file import DEPLOY
+from tests.deploy.stub_programs import program, run
 from tests.programs import needs
 from tests.releases import git
-
-
-def program(folder, name, text):
-    (folder / name).write_text(f"#!/bin/sh\n{text}\n")
-    (folder / name).chmod(0o755)
-
-
-def run(folder, *command, **variables):
-    """Programs in the folder replace those of the system."""
-    return subprocess.run(
-        command,
-        env={"PATH": f"{folder}:{os.environ['PATH']}", **variables},
-        text=True,
-        capture_output=True,
-        timeout=60,
-        check=False,
-    )
 
 
 @pytest.mark.extended

@@ -16,7 +16,7 @@ from ledger.wire import AddRequest, Status
 from magnetar.errors import InvalidFrame, LedgerFenced
 from metadata.levels import ENTRY_GROUPS
 from tests.ledger.cluster import Results, append, cluster, read_all
-from tests.ledger.test_framed_client import K1, LEDGER, ScriptedBookie, client
+from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
 from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number for number in range(10)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from functools import wraps
 from itertools import islice
 from random import Random
 
@@ -15,22 +14,13 @@ from ledger.quorum import Quorums
 from ledger.range_reader import RangeReader
 from ledger.wire import ReadReply, Status
 from tests.ledger.cores import metadata, stored
+from tests.ledger.virtual_time import in_virtual_time
 from tests.sim.clock import SimClock
-from tests.sim.loop import RunQueue, SimLoop
+from tests.sim.loop import RunQueue
 
 PLAIN = metadata(*"abc")
 STRIPED = metadata(*"abcdef", sizes=Quorums(6, 3, 2))
 FAST_S = 0.004
-
-
-def in_virtual_time(test):
-    @wraps(test)
-    def run(**arguments) -> None:
-        loop = SimLoop(Random(1))
-        loop.run_until_complete(loop.spawn(loop.world, test(**arguments)))
-        assert not loop.errors
-
-    return run
 
 
 class TimedBookies:

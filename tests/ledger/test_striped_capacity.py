@@ -11,7 +11,7 @@ from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
 from ledger.wire import Status
 from tests.ledger.cluster import cluster
-from tests.ledger.test_speculative_reads import in_virtual_time
+from tests.ledger.virtual_time import in_virtual_time
 
 ADD_S = 0.0002
 BYTES_PER_S = 50e6

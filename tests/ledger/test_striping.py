@@ -19,7 +19,7 @@ from metadata.levels import LONG_STRIPES
 from metadata.records import RecordReader
 from tests.ledger.cluster import LIMITS, Results, append, cluster, read_all
 from tests.ledger.repairing import SkippingClock, entries_on, repair_parts, take_down
-from tests.ledger.test_framed_client import K1, LEDGER, ScriptedBookie, client
+from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
 
 WIDE = Quorums(6, 3, 2)
 SIZES = {

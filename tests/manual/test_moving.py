@@ -17,7 +17,7 @@ import pytest
 from demo.ports import LOOPBACK, free_port
 from magnetar.admin.values import AccessKey
 from tests.broker.protocols.mqtt.raw import connected
-from tests.broker.protocols.rocketmq.test_access_keys import signing
+from tests.broker.protocols.rocketmq.signatures import signing
 from tests.documented_programs import REPOSITORY, run
 from tests.server.standalone import RUN_LIMIT_S, Standalone
 

@@ -9,7 +9,7 @@ import pytest
 from magnetar.errors import InvalidArgument
 from metadata.share_groups import NO_TOPIC, ShareGroupRecord, ShareGroupRepository
 from metadata.store import child_names
-from tests.metadata.test_subscriptions import KEY, golden, session
+from tests.metadata.subscription_records import KEY, golden, session
 
 __all__ = ["session"]
 

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
 from magnetar.errors import AlreadyExists, NotFound
 from metadata import paths
-from metadata.embedded.store import EmbeddedStore
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.subscriptions import (
@@ -18,8 +16,10 @@ from metadata.subscriptions import (
     SubscriptionRepository,
     SubscriptionSettings,
 )
+from tests.metadata.subscription_records import KEY, golden, session
 
-GOLDEN = Path(__file__).parent / "golden"
+__all__ = ["session"]
+
 TOPIC = PartitionedTopicRecord("persistent://public/default/orders", 2, 1_700_000_000_000)
 RECORD = SubscriptionRecord(
     "größe",
@@ -39,18 +39,6 @@ OPERATION = Operation(
     ({"": 7}, {}),
     RECORD,
 )
-KEY = "6ca8d2c8fa90974c3039906bbd79b458"
-
-
-@pytest.fixture
-async def session():
-    store = EmbeddedStore.open(None)
-    yield store.open_session()
-    await store.close()
-
-
-def golden(name):
-    return (GOLDEN / f"{name}.v1.json").read_bytes().strip()
 
 
 async def test_records_are_stored_as_ever(session):

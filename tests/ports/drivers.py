@@ -31,7 +31,7 @@ from metadata import brokers
 from tests.broker.protocols.pulsar import raw as raw_pulsar
 from tests.broker.protocols.pulsar.cluster import EARLIEST, SILENT, WAIT_MS, Cluster
 from tests.broker.protocols.rocketmq import raw as rocketmq
-from tests.broker.protocols.rocketmq.test_access_keys import signature
+from tests.broker.protocols.rocketmq.signatures import signature
 from tests.support.waiting import WaitTimeout, eventually_blocking
 
 WAIT_S = WAIT_MS // 1000

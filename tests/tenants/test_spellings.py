@@ -7,15 +7,10 @@ from itertools import product
 
 import pytest
 
-from broker.access.control import AccessControl
-from broker.access.rules import PRODUCE
-from broker.api.requests import Principal
 from broker.features.queues.requests import exchange_resource, queue_resource
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
-from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument
 from metadata.embedded.store import EmbeddedStore
-from metadata.levels import LEVEL
 from metadata.tenants import (
     Grant,
     NamespaceRecord,
@@ -23,47 +18,13 @@ from metadata.tenants import (
     TenantRecord,
     TenantRepository,
 )
-from metadata.users import UserRecord, UserRepository
-from tenants.acls import AclAdministration, check_acl
+from tenants.acls import check_acl
 from tenants.administration import TenantAdministration
-from tenants.grants import GrantCache
-from tenants.pattern_permissions import PatternAdministration, check_permission
-from tenants.permissions import PermissionAdministration
-from tenants.users import UserCache
+from tenants.pattern_permissions import check_permission
+from tests.tenants.shop import ALICE, SALES, Shop
 
-SALES = "shop/sales"
-ALICE = "tenant:shop/alice"
 NAMES = ("alice", ALICE, "shop/alice", "shop/sales/alice", "shop/sales/mqtt/alice")
-ORDERS = queue_resource(SALES, "orders")
 EVERYBODY = Acl("User:*", "all", "topic", "*")
-
-
-class Shop:
-    def __init__(self, store) -> None:
-        self.store = store
-        self.grants = PermissionAdministration(store)
-        self.acls = AclAdministration(store, lambda: LEVEL)
-        self.patterns = PatternAdministration(store, lambda: LEVEL)
-
-    async def add_user(self, tenant: str, name: str) -> None:
-        await UserRepository(self.store).put(UserRecord(tenant, name, (), ()), None)
-
-    async def store_as_given(self, **fields) -> None:
-        """Store permissions as release 0.4.0 did."""
-        namespaces = NamespaceRepository(self.store)
-        record, version = await namespaces.get("shop", "sales")
-        await namespaces.update(replace(record, **fields), version)
-
-    async def publishes(self, role: str, resource=ORDERS) -> bool:
-        control = AccessControl(
-            AccessControlMode.ENFORCE,
-            grants_cache=GrantCache(self.store),
-            users=UserCache(self.store),
-        )
-        try:
-            return await control.allows(Principal("peer", role, token_id="1"), PRODUCE, resource)
-        finally:
-            control.stop()
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ from metadata.tenants import (
 from tenants.acl_index import AclIndex
 from tenants.acls import MAX_ACLS, AclAdministration
 from tenants.grants import GrantCache
-from tests.tenants.test_shared_settings import clusters
+from tests.tenants.clusters import clusters
 
 __all__ = ["clusters"]
 

@@ -25,6 +25,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound,
 from magnetar.wire import broker_pb2
 from serverlib.runtime.log_throttle import LogThrottle
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
+from tests.broker.access.open_connections import PASSWORD, PORTS, listed
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -33,10 +34,8 @@ from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
-PASSWORD = "a long password"
 ALICE = "tenant:shop/alice"
 SECRETS = "persistent://bank/vault/secrets"
-PORTS = {f"{name}_port": 0 for name in ("pulsar", "kafka", "amqp", "mqtt", "rocketmq")}
 
 
 class Connected(NamedTuple):
@@ -192,12 +191,6 @@ async def it(made):
             await eventually(lambda: len(near.broker.directory.all()) == 2)
             await eventually(lambda: not far.broker.connections.all())
             yield SimpleNamespace(far=far, near=near, root=root.admin, boss=boss.admin)
-
-
-async def listed(admin, **filters):
-    found = await admin.connections.list(**filters)
-    assert not found.page.unanswered
-    return found.connections
 
 
 @pytest.mark.extended

@@ -17,7 +17,7 @@ from metadata.users import Password
 from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.passwords import derive_password
 from tests.broker.access.guarded import KEY, access, bearer, client, prepare
-from tests.broker.access.test_stored_users import MOSQUITTO_6, PATIENT, role_of
+from tests.broker.access.passwords import MOSQUITTO_6, PATIENT, role_of
 
 GOOD = derive_password("secret", Random(1))
 

@@ -28,7 +28,7 @@ from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
 from magnetar.wire.frames import decode_multiplex
 from tests.broker.access.guarded import access, bearer, client, prepare
-from tests.broker.protocols.rpc.test_multiplex import opening
+from tests.broker.protocols.rpc.frames import opening
 from tests.support.cluster import InProcessCluster
 
 ROLES = ("", "stranger", "app", "reader", "boss", "root")

@@ -19,10 +19,10 @@ from magnetar.errors import ConnectionFailed, ConsumerBusy
 from metadata.tenants import Grant
 from tests.broker.access.guarded import KEY, ORDERS, QUICK, access, client, prepare
 from tests.broker.protocols.amqp import raw as amqp
-from tests.broker.protocols.amqp.test_access import as_role, token
+from tests.broker.protocols.amqp.logins import as_role, token
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.support.waiting import eventually
-from tests.tenants.test_spellings import ALICE, SALES, Shop
+from tests.tenants.shop import ALICE, SALES, Shop
 
 PASSWORD = "a long password"
 

@@ -17,8 +17,8 @@ from tenants.administration import TenantAdministration
 from tenants.pattern_permissions import MAX_PERMISSIONS, PatternAdministration, matches, merged
 from tenants.shared_settings import SharedSettings
 from tests.broker.access.guarded import QUICK, access, bearer, client, prepare
+from tests.broker.protocols.amqp.logins import as_role
 from tests.broker.protocols.amqp.raw import Closed
-from tests.broker.protocols.amqp.test_access import as_role
 from tests.support.waiting import eventually
 
 SALES = "shop/sales"

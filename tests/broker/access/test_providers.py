@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from typer.testing import CliRunner
 
 from broker.access.opening import providers_of
 from broker.access.providers import users_file
@@ -24,7 +23,6 @@ from magnetar import (
     Client,
 )
 from magnetar.authentication.basic import basic_header
-from magnetar.cli.app import app
 from magnetar.cli.operating.new_key import new_key
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials
@@ -43,6 +41,7 @@ from tests.broker.access.guarded import (
     get,
     prepare,
 )
+from tests.broker.access.passwords import users
 from tests.broker.access.plug_ins import install
 from tests.broker.tls_clients import client as tls_client
 from tests.broker.tls_clients import get as tls_get
@@ -241,14 +240,6 @@ async def test_published_keys_rotate_and_outlast_an_outage(discovery: bool) -> N
         clock.skip(1)
         with pytest.raises(ConnectionFailed):
             await provider.identify(first)
-
-
-def users(file: Path, *arguments: str, given: str = "") -> str:
-    return (
-        CliRunner()
-        .invoke(app, ["users", *arguments, "--file", str(file)], given, catch_exceptions=False)
-        .stdout
-    )
 
 
 @pytest.mark.extended

@@ -26,6 +26,7 @@ from magnetar.tokens import Verifier
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 from tests.broker.access.guarded import KEY, WAIT_MS, access, bearer, client
+from tests.broker.access.open_connections import admitted
 from tests.broker.tls_clients import client as tls_client
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
@@ -38,16 +39,6 @@ _numbers = count()
 
 def token(role="app", **claims):
     return KEY.sign({"sub": role, "jti": str(next(_numbers)), **claims})
-
-
-def admitted(*nodes, role="app"):
-    """Return the open streams of a role. An idle connection is checked too, but has no tenant."""
-    return [
-        one
-        for node in nodes
-        for one in (*node.broker.parts.reauthorizer._open, *node.broker.parts.reauthorizer._new)
-        if not one.session.closed and one.principal.role == role and one.resource.tenant
-    ]
 
 
 class Cluster(SimpleNamespace):

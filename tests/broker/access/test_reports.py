@@ -17,7 +17,7 @@ from magnetar import AuthenticationBasic, ConsumerType, InitialPosition
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import BacklogQuotaExceeded
 from tests.broker.access.guarded import ORDERS, access, bearer, client, get, prepare
-from tests.broker.access.test_connections import PASSWORD, PORTS, listed
+from tests.broker.access.open_connections import PASSWORD, PORTS, listed
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.support.waiting import eventually

@@ -26,7 +26,6 @@ from broker.access.providers import stored_users
 from broker.access.providers.users_file import UsersFileProvider
 from broker.protocols.amqp.methods import Method
 from broker.protocols.credentials import password_header
-from broker.settings import AuthenticationLimits
 from magnetar import AuthenticationBasic
 from magnetar.admin.values import UserInfo
 from magnetar.cli.admin.user_files import users_in
@@ -42,17 +41,12 @@ from server.tools.metadata_transfer import _read_all
 from tenants.imported_hashes import matcher_of
 from tenants.users import UserAdministration, UserCache
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
+from tests.broker.access.passwords import MOSQUITTO_6, PATIENT, role_of
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.mqtt import raw as mqtt
 
-PATIENT = AuthenticationLimits(timeout_s=60)
 PASSWORD = "first-sécret"
 USERS = "/admin/v2/tenants/shop/users"
-# Hashes of `test12`, from mosquitto_passwd and from RabbitMQ's guide to passwords
-MOSQUITTO_6 = (
-    "$6$byis6ht/fPhnnVCL$ZZcAXtVgYaCuyrfKFrvcCYwhkqkM7Gf442gEemnv+YyXY26JP1y322nmf6miyrPGekEwoc3N0"
-    "mMLo1rk4FIUVA=="
-)
 MOSQUITTO_7 = (
     "$7$101$bPooy3ECgOGWBXlS$g76Y/Ufm1CrX4y84JNE1Hq/Zn4p7ZV0ov6efR6O+NNc/5L39SfK4YJ5LTCXYNA0pPDBRW"
     "40tfdE8GGWEyNse/A=="
@@ -91,12 +85,6 @@ def hashed(monkeypatch) -> list[tuple[str, int]]:
 
     monkeypatch.setattr(stored_users, "derive_verifier", counted)
     return calls
-
-
-async def role_of(node, name: str, password: str, tenant: str = "") -> str:
-    return (
-        await node.broker.access.principal("p", password_header(name, password), b"", tenant)
-    ).role
 
 
 async def test_one_user_logs_in_on_every_port(node) -> None:

@@ -16,7 +16,7 @@ from magnetar.topic import TopicName
 from metadata import paths
 from serverlib.metric_table import ITEMS_PER_PAUSE
 from tenants.policies import TopicPolicies
-from tests.broker.cluster.catalog.test_watch_topics import ANY, Watching, full
+from tests.broker.cluster.catalog.watching import ANY, Watching, full
 from tests.broker.prepared_topics import FAST
 from tests.broker.topic.schedule.scheduled import HOUR_MS, schedule
 from tests.broker.world import TOPIC, Publisher, Subscriber, settle, world

@@ -15,30 +15,10 @@ from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner
+from tests.broker.peers.failing_over import NAMESPACE, fail_over, replicate
 from tests.broker.peers.sites import sites, stored
 from tests.broker.service.gateway.world import Caller, refused
 from tests.support.waiting import eventually
-
-NAMESPACE = "public/default"
-
-
-async def replicate(site, clusters: str = "east,west", **more) -> None:
-    await site.admin.policies.set(
-        {
-            "replication_clusters": clusters,
-            "replicate_subscriptions": True,
-            "active_cluster": "east",
-            **more,
-        },
-        namespace=NAMESPACE,
-    )
-
-
-async def fail_over(asked, target: str) -> None:
-    async def waiting():
-        return (await asked.admin.clusters.failover(NAMESPACE, target)).waiting
-
-    await eventually(waiting, "")
 
 
 async def first_status(asked, target: str):

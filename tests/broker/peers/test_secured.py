@@ -14,8 +14,8 @@ from magnetar import AuthenticationToken, Client, InitialPosition
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import token_id
 from tests.broker.access.guarded import KEY, SECRET, access
-from tests.broker.access.test_renewal import admitted
-from tests.broker.peers.test_failover import NAMESPACE, fail_over, replicate
+from tests.broker.access.open_connections import admitted
+from tests.broker.peers.failing_over import NAMESPACE, fail_over, replicate
 from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority, client_arguments
 from tests.support.cluster import InProcessCluster

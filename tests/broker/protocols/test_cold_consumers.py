@@ -7,9 +7,9 @@ import pytest
 from broker.api.requests import SubscriptionKind
 from magnetar import Client, ConsumerType, DeadLetterPolicy, ScheduleOutcome
 from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
+from tests.broker.protocols.offloaded import BODIES, offload
 from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.rocketmq import raw as rocketmq
-from tests.broker.protocols.test_cold_reads import BODIES, offload
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed
 from tests.memory_objects import MemoryObjects
 from tests.support.cluster import InProcessCluster

@@ -8,17 +8,16 @@ from broker.protocols.amqp.methods import Method
 from broker.protocols.kafka.errors import Code
 from broker.settings import MqttLimits
 from magnetar import Client, ConsumerType, MessageId
-from tests.broker.offloading import OFFLOAD_LIMITS, moved_to_store, shorten_waits
+from tests.broker.offloading import OFFLOAD_LIMITS, shorten_waits
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
+from tests.broker.protocols.offloaded import BODIES, offload
 from tests.memory_objects import MemoryObjects
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
-
-BODIES = [b"%d" % number * 200 for number in range(6)]
 
 
 @pytest.fixture
@@ -36,14 +35,6 @@ async def node(store):
         made.broker("b1", object_store=store, **ports, **settings) as one,
     ):
         yield one
-
-
-async def offload(node, name, *, unload=False):
-    topic = node.broker.registry.get(f"persistent://public/default/{name}")
-    await moved_to_store(topic)
-    if unload:
-        await node.broker.unload(topic)
-    return topic
 
 
 async def test_cold_kafka_partitions_delay_no_other_and_all_continue(node, store, monkeypatch):

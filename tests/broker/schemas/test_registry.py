@@ -12,7 +12,7 @@ import aiohttp
 import pytest
 
 from broker.schemas import registry
-from magnetar import Client, DeadLetterPolicy, InitialPosition, ProducerAccessMode
+from magnetar import Client, DeadLetterPolicy, ProducerAccessMode
 from magnetar.errors import (
     IncompatibleSchema,
     InvalidArgument,
@@ -24,13 +24,11 @@ from magnetar.errors import (
 from magnetar.schema import AvroSchema, StringSchema
 from magnetar.schema_info import SchemaInfo
 from tests.broker.peers.sites import sites
-from tests.broker.schemas.samples import V0, V1, info, record
+from tests.broker.schemas.samples import V0, info, record
+from tests.broker.schemas.versions import EARLIEST, NEW, OLD, WAIT_MS, read
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
-WAIT_MS = 30_000
-EARLIEST = InitialPosition.Earliest
-OLD, NEW = AvroSchema(None, V0), AvroSchema(None, V1)
 SWAPPED = AvroSchema(None, record(other=("long", 0), id="long"))
 """Its payloads would decode without an error as those of `UNSWAPPED`, but wrongly."""
 UNSWAPPED = AvroSchema(None, record(id="long", other=("long", 0)))
@@ -53,11 +51,6 @@ async def client(node):
 async def send(client, topic, schema, value, **options):
     async with await client.create_producer(topic, schema=schema) as producer:
         return await producer.send(value, **options)
-
-
-async def read(client, topic, schema, count=1):
-    async with await client.create_reader(topic, EARLIEST, schema=schema) as reader:
-        return [(await reader.read_next(WAIT_MS)).value for _ in range(count)]
 
 
 async def numbers(client, topic):

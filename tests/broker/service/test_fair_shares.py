@@ -16,7 +16,7 @@ from magnetar.errors import NotOwner
 from magnetar.topic import TopicName
 from tests.broker.served import served
 from tests.broker.service.gateway.world import pair
-from tests.broker.topic.forwarding.test_forwarding import forwarder_of
+from tests.broker.topic.forwarding.forwarders import forwarder_of
 from tests.broker.world import Publisher, settle, world
 
 

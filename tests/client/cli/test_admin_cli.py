@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 import yaml
-from typer.testing import CliRunner, Result
+from typer.testing import CliRunner
 
 from broker.service.administration import stored_messages
 from magnetar.cli.admin import arguments
@@ -17,38 +17,12 @@ from magnetar.cli.app import app
 from magnetar.cli.parsing import places
 from magnetar.cli.printing import size, table, when
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
+from magnetar.errors import InvalidArgument, ResourceInUse, TopicNotFound
 from magnetar.message_id import MessageId
 from magnetar.sync import Client
+from tests.client.cli.admin_shell import Shell, shell
 
-
-class Shell:
-    """Runs commands under `magnetar admin`."""
-
-    def __init__(self, url: str) -> None:
-        self._url = url
-
-    def run(self, line: str, *more: str) -> Result:
-        command, verb, *rest = line.split()
-        return CliRunner().invoke(app, ["admin", command, verb, *rest, *more, "--url", self._url])
-
-    def text(self, line: str, *more: str) -> str:
-        done = self.run(line, *more)
-        assert done.exit_code == 0, (done.output, done.exception)
-        return done.stdout
-
-    def json(self, line: str, *more: str) -> Any:
-        return json.loads(self.text(f"{line} --json", *more))
-
-    def error(self, line: str, *more: str) -> MagnetarError:
-        done = self.run(line, *more)
-        assert isinstance(done.exception, MagnetarError), done.output
-        return done.exception
-
-
-@pytest.fixture
-def shell(url: str) -> Shell:
-    return Shell(url)
+__all__ = ["shell"]
 
 
 def publish(url: str, topic: str, *contents: bytes, **options: Any) -> list[MessageId]:

@@ -10,7 +10,7 @@ from broker.service.administration.definitions.reader import read_definitions
 from magnetar.cli.admin import queues
 from magnetar.cli.app import app
 from magnetar.cli.parsing.definitions_file import read_document
-from tests.client.cli.test_admin_cli import Shell, shell
+from tests.client.cli.admin_shell import Shell, shell
 
 __all__ = ["shell"]
 

@@ -17,7 +17,7 @@ from magnetar.cli.app import app
 from magnetar.cli.terminal import guarded_output, write_exactly
 from magnetar.escapes import escaped
 from magnetar.sync import Client
-from tests.client.cli.test_cli_habits import publish, shell
+from tests.client.cli.bash import publish, shell
 
 HOSTILE = "x\x1b]0;title\x07\x9b\r\nsecond line"
 SHOWN = r"x\x1b]0;title\x07\x9b\r\nsecond line"

@@ -12,7 +12,7 @@ import pytest
 from magnetar import Client, ConsumerInterceptor, ConsumerType, InitialPosition, Reply, sync
 from magnetar.errors import RequestFailed, TopicNotFound
 from tests.broker.world import TestClock
-from tests.client.handlers.test_listeners import Seen, publish
+from tests.client.handlers.seen import Seen, publish
 from tests.client.partitioned import place
 from tests.support.waiting import eventually
 

@@ -5,43 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from typing import Any
 
 import pytest
 
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, OperationTimeout
+from tests.client.handlers.seen import Seen, publish
 from tests.client.memory_broker import MemoryCluster
 from tests.client.memory_subscription import MemorySubscription
 from tests.client.waiting import set_operation_timeout
 from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.Earliest
-
-
-class Seen(list[Any]):
-    """What handlers saw; `reached` waits for so many."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._more = asyncio.Event()
-
-    def add(self, what: Any) -> None:
-        self.append(what)
-        self._more.set()
-
-    async def reached(self, count: int) -> None:
-        async with asyncio.timeout(10):
-            while len(self) < count:
-                self._more.clear()
-                await self._more.wait()
-
-
-async def publish(client: Client, names: list[str], topic: str = "t") -> None:
-    """The first letter is the key."""
-    async with await client.create_producer(topic, batching_enabled=False) as producer:
-        for name in names:
-            producer.send(name.encode(), partition_key=name[0])
 
 
 def subscription(cluster: MemoryCluster) -> MemorySubscription:

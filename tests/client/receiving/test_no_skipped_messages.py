@@ -18,7 +18,7 @@ from magnetar.links.topic_watch import TopicWatches
 from magnetar.receiving.pull_log import PullLog
 from magnetar.sending.producer import Producer
 from magnetar.topic import TopicName
-from tests.broker.cluster.catalog.test_topic_subscriptions import (
+from tests.broker.cluster.catalog.site import (
     EARLIEST,
     SHARED,
     TOPIC,

@@ -15,7 +15,7 @@ from magnetar.sending.routing import first_partitions
 from metadata.levels import REPLICATION
 from tests.broker.records import decode
 from tests.client.partitioned import place
-from tests.client.sending.test_producer_core import opened
+from tests.client.sending.cores import opened
 from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/t"

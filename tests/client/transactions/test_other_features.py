@@ -13,7 +13,7 @@ from magnetar import (
     TransactionNotFound,
 )
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, prepare
-from tests.broker.protocols.pulsar import test_chunks as chunks
+from tests.broker.protocols.pulsar import chunking as chunks
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill

@@ -6,7 +6,6 @@ import asyncio
 import re
 import threading
 from collections import defaultdict
-from dataclasses import dataclass
 
 import pytest
 
@@ -19,21 +18,8 @@ from magnetar.sending.producer_core import ProducerCore
 from magnetar.testing import wait_until_drained
 from magnetar.worker.monitoring import page
 from tests.client.worker.conftest import read_all
+from tests.client.worker.jobs import Job, drain
 from tests.support.waiting import eventually
-
-
-@dataclass
-class Job:
-    number: int
-
-
-def drain(app, url, *subscriptions, **options):
-    async def run():
-        async with app.running(url, **options) as client:
-            for topic, subscription in subscriptions:
-                await wait_until_drained(client, topic, subscription)
-
-    asyncio.run(run())
 
 
 def send(client, topic, count, **options):

@@ -5,10 +5,7 @@ from __future__ import annotations
 import os
 import re
 import signal
-import subprocess
-import sys
 from collections import Counter, defaultdict
-from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
@@ -17,10 +14,9 @@ import pytest
 from demo.cluster import ProcessCluster
 from magnetar.sync import THREAD, Client
 from magnetar.testing import wait_until_drained
+from tests.client.worker.app_folder import LIMIT_S, Folder, fill
 from tests.client.worker.conftest import read_all
-from tests.support.waiting import WaitTimeout, eventually_blocking
 
-LIMIT_S = 90
 JOBS = """
 import asyncio, os, signal, time
 import magnetar
@@ -63,53 +59,9 @@ async def copy(number: int):
 """
 
 
-class Folder:
-    def __init__(self, path: Path, program: str, url: str, topic: str):
-        self.path = path
-        (path / "jobs.py").write_text(program)
-        (path / "events").touch()
-        self._environment = {**os.environ, "MAGNETAR_SERVICE_URL": url, "TOPIC": topic}
-
-    @contextmanager
-    def worker(self, *options, target="jobs:app"):
-        command = [sys.executable, "-m", "magnetar", "worker", target, *options]
-        with (
-            (self.path / "log").open("w") as log,
-            subprocess.Popen(command, cwd=self.path, env=self._environment, stderr=log) as process,
-        ):
-            try:
-                yield process
-            finally:
-                process.kill()
-
-    @property
-    def log(self):
-        return (self.path / "log").read_text()
-
-    def events(self, kind):
-        lines = map(str.split, (self.path / "events").read_text().splitlines())
-        return [(line[1], int(line[2])) for line in lines if len(line) == 3 and line[0] == kind]
-
-    def pids(self, hook):
-        return [pid for name, pid in self.events("hook") if name == hook]
-
-    def until(self, condition):
-        try:
-            return eventually_blocking(condition, timeout_s=LIMIT_S)
-        except WaitTimeout as timeout:
-            timeout.add_note(self.log)
-            raise
-
-
 @pytest.fixture
 def folder(tmp_path, url, topic):
     return Folder(tmp_path, JOBS, url, topic)
-
-
-def fill(client, topic, count):
-    with client.create_producer(topic) as producer:
-        for number in range(count):
-            producer.send_async(b"%d" % number, partition_key=str(number % 20))
 
 
 @pytest.mark.parametrize(

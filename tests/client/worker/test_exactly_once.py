@@ -17,9 +17,9 @@ from magnetar.testing import wait_until_drained
 from magnetar.transactions.transaction import Transaction
 from magnetar.worker.outputs import Publisher
 from tests.client.transactions.conftest import before_call
+from tests.client.worker.app_folder import LIMIT_S, Folder, fill
 from tests.client.worker.conftest import read_all
-from tests.client.worker.test_app import drain
-from tests.client.worker.test_command import LIMIT_S, Folder, fill
+from tests.client.worker.jobs import drain
 from tests.support.waiting import eventually
 
 FUNCTION = """

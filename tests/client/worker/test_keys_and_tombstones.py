@@ -9,7 +9,7 @@ import pytest
 from magnetar import TOMBSTONE, App, DeadLetterPolicy, Message, Output
 from magnetar.dead_letter import REASON
 from magnetar.sending.send_options import BinaryKey
-from tests.client.worker.test_app import Job, drain
+from tests.client.worker.jobs import Job, drain
 
 KEY = (200).to_bytes(8)
 

@@ -13,7 +13,7 @@ from typing import Any
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, topics
 from tests.broker.protocols.kafka.raw import RawClient, connected
-from tests.broker.protocols.kafka.test_scram_login import log_in
+from tests.broker.protocols.kafka.scram import log_in
 from tests.differential.subject import Observation, Server
 from tests.support.waiting import eventually
 

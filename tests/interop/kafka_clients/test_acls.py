@@ -12,11 +12,11 @@ from confluent_kafka.admin import NewTopic
 
 from bench.peers.servers.java import java
 from tests.broker.access.conftest import made
-from tests.broker.protocols.kafka.test_acls import call, config
-from tests.broker.protocols.kafka.test_security import SALES, node, password
+from tests.broker.protocols.kafka.confluent_calls import call, config
+from tests.broker.protocols.kafka.secured import SALES, node, password
 from tests.interop.kafka_clients.failures import Traffic
 from tests.interop.kafka_clients.programs import tool_jars
-from tests.interop.kafka_clients.test_streams import lines, start_streams
+from tests.interop.kafka_clients.streams import lines, start_streams
 
 __all__ = ["made", "node"]
 

@@ -21,11 +21,11 @@ from demo.ports import LOOPBACK, free_port
 from demo.processes import Child
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
-from tests.broker.protocols.kafka.test_acls import acl, call
-from tests.broker.protocols.kafka.test_security import SALES, node
+from tests.broker.protocols.kafka.confluent_calls import acl, call
+from tests.broker.protocols.kafka.secured import SALES, node
 from tests.interop.kafka_clients.failures import Brokers
 from tests.interop.kafka_clients.programs import connect_jars
-from tests.interop.kafka_clients.test_scram import MODULE
+from tests.interop.kafka_clients.tools import MODULE
 from tests.support.waiting import eventually_blocking
 
 __all__ = ["made", "node"]

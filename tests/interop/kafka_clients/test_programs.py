@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import re
-import secrets
-import subprocess
 import sys
 
 import pytest
 
-from tests.interop.kafka_clients.programs import BUILT, PYTHON_PACKAGES, tool_jars
+from tests.interop.kafka_clients.tools import run, tool, topic
+
+__all__ = ["tool", "topic"]
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -74,41 +73,6 @@ async def main(servers, topic, count):
 
 asyncio.run(main(*sys.argv[1:]))
 """
-
-
-def run(*command: str, given: str = "") -> str:
-    environment = {**os.environ, "PYTHONPATH": str(PYTHON_PACKAGES)}
-    done = subprocess.run(
-        command,
-        input=given,
-        capture_output=True,
-        text=True,
-        timeout=120,
-        cwd=BUILT,
-        env=environment,
-    )
-    assert done.returncode == 0 and "Exception" not in done.stdout, done.stdout + done.stderr
-    return done.stdout
-
-
-@pytest.fixture
-def topic() -> str:
-    return f"t{secrets.token_hex(4)}"
-
-
-@pytest.fixture
-def tool(servers):
-    def run_tool(name: str, options: str, given: str = "") -> str:
-        java = (
-            "java",
-            "-XX:TieredStopAtLevel=1",
-            "-cp",
-            tool_jars(),
-            f"org.apache.kafka.tools.{name}",
-        )
-        return run(*java, "--bootstrap-server", servers, *options.split(), given=given)
-
-    return run_tool
 
 
 def lags(tool, group: str) -> list[int]:

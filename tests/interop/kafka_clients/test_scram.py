@@ -6,13 +6,11 @@ import secrets
 
 import pytest
 
-from tests.interop.kafka_clients.test_programs import run, tool, topic
+from tests.interop.kafka_clients.tools import MODULE, run, tool, topic
 
 __all__ = ["tool", "topic"]
 
 pytestmark = pytest.mark.timeout(600)
-
-MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule"
 
 
 @pytest.mark.parametrize("mechanism", ["SCRAM-SHA-256", "SCRAM-SHA-512"])

@@ -16,7 +16,7 @@ from broker.features.groups.coordinator import topic_of
 from demo.processes import Child
 from tests.interop.kafka_clients.failures import WAIT_S, Brokers
 from tests.interop.kafka_clients.programs import streams_jars, tool_jars
-from tests.interop.kafka_clients.test_programs import run
+from tests.interop.kafka_clients.tools import run
 
 pytestmark = pytest.mark.timeout(900)
 

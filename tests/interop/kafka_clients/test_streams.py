@@ -8,38 +8,17 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from contextlib import ExitStack
 from itertools import count
-from pathlib import Path
 from random import Random
 
 import pytest
 
-from bench.peers.servers import start_server
-from bench.peers.servers.java import java
 from broker.features.groups.coordinator import topic_of
 from demo.processes import Child
 from tests.interop.kafka_clients.failures import Brokers, Input, Traffic
-from tests.interop.kafka_clients.programs import streams_jars
+from tests.interop.kafka_clients.streams import WORDS, lines, start_streams
 
-WORDS = [f"word{number}" for number in range(30)]
 WINDOW_MS = 10_000
 """As in Stores.java."""
-
-
-def start_streams(stack: ExitStack, log: Path, program: str, servers: str, *more: str) -> Child:
-    command = java(log.parent, streams_jars(), "256m", "-XX:TieredStopAtLevel=1")
-    command += [str(Path(__file__).with_name(program)), servers, str(log.parent / "state"), *more]
-    return start_server(stack, log, command)
-
-
-def lines() -> Iterator[Input]:
-    """Yield the input of WordCount.java."""
-    random, counts = Random(1), Counter()
-    while True:
-        results = []
-        for word in (line := random.choices(WORDS, k=5)):
-            counts[word] += 1
-            results.append((word, str(counts[word])))
-        yield {"topic": "lines", "value": " ".join(line)}, results
 
 
 def events() -> Iterator[Input]:

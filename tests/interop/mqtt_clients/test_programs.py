@@ -8,7 +8,7 @@ import pytest
 from bench.mqtt_rows import go_client
 from bench.peers.servers import run_tool
 from tests.interop.mqtt_clients.programs import BUILT, MOSQUITTO_TOOLS
-from tests.interop.rabbitmq_clients.test_programs import complete
+from tests.interop.rabbitmq_clients.scenarios import complete
 
 
 @pytest.mark.parametrize("version", ["4", "5"])

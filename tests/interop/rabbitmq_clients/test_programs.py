@@ -1,6 +1,5 @@
 """Each client publishes through one broker and consumes through another."""
 
-import os
 import sys
 from itertools import islice
 from pathlib import Path
@@ -8,14 +7,10 @@ from pathlib import Path
 import pika
 import pytest
 
-from bench.peers.servers import run_tool
 from tests.interop.rabbitmq_clients.programs import BUILT, PYTHON_PACKAGES, client_jars, spring_jars
+from tests.interop.rabbitmq_clients.scenarios import complete
 
 HERE = Path(__file__).parent
-
-
-def complete(*command: str, **variables: str) -> None:
-    assert run_tool(["timeout", "100", *command], os.environ | variables) == "complete\n"
 
 
 def test_pika(urls):

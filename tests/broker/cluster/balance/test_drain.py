@@ -8,26 +8,15 @@ import aiohttp
 import pytest
 from typer.testing import CliRunner
 
-from broker.node import BrokerNode
 from broker.settings import BalanceLimits, BrokerLimits
 from magnetar import Client, Consumer, ConsumerType
 from magnetar.cli.admin.cluster import brokers
 from magnetar.errors import ResourceNotFound
+from tests.broker.cluster.balance.acquainted import acquainted
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 LONG_TIMEOUTS = BrokerLimits(balance=BalanceLimits(settle_s=60, stop_s=60, call_timeout_s=60))
-
-
-async def acquainted(*nodes: BrokerNode) -> None:
-    """Wait until all know each other, and know that none is draining."""
-    await eventually(
-        lambda: all(
-            node.broker is not None
-            and [one.draining for one in node.broker.directory.all()] == [False] * len(nodes)
-            for node in nodes
-        )
-    )
 
 
 async def test_a_drain_waits_for_the_news_that_another_broker_was_resumed(monkeypatch) -> None:

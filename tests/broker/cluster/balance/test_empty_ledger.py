@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.topic.topic import Topic
 from magnetar.ids import LedgerId
-from tests.broker.cluster.balance.test_hand_off import pair
+from tests.broker.cluster.balance.acquainted import pair
 from tests.broker.world import TOPIC, Publisher, Subscriber, World, world
 from tests.support.waiting import eventually
 

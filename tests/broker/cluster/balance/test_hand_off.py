@@ -3,44 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from unittest.mock import patch
 
 import pytest
 
 from broker.api.requests import SYSTEM, Access, AccessMode, ConsumerEvent
-from broker.cluster.balance.peer import Peer
-from broker.settings import BalanceLimits, BrokerLimits
 from magnetar.errors import ConnectionFailed, ResourceInUse, TopicMoved
-from metadata.brokers import BrokerRegistration
 from tenants.administration import TenantAdministration
+from tests.broker.cluster.balance.acquainted import pair
 from tests.broker.world import (
     TOPIC,
     Node,
     Publisher,
     Subscriber,
-    World,
     positions_of,
     settle,
     world,
 )
 from tests.support.waiting import eventually
-
-LIMITS = BalanceLimits(interval_s=3_600, settle_s=600, call_timeout_s=60, stop_s=0)
-
-
-async def pair(made: World, **changes: float) -> tuple[Node, Node]:
-    def connect(broker: BrokerRegistration) -> Peer:
-        for node in made.nodes:
-            if node.broker.settings.broker_id == broker.broker_id and node.broker.serving:
-                return node.broker.balancer
-        raise ConnectionFailed("it is down")
-
-    limits = BrokerLimits(balance=replace(LIMITS, **changes))  # type: ignore[arg-type]
-    return (
-        await made.broker("b1", limits=limits, connect=connect),
-        await made.broker("b2", limits=limits, connect=connect),
-    )
 
 
 async def test_the_successor_continues_where_the_owner_stopped() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from broker.settings import BalanceLimits
-from tests.broker.cluster.balance.test_drain import acquainted
+from tests.broker.cluster.balance.acquainted import acquainted
 from tests.broker.topic.replication import clusters as replication
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.support.waiting import eventually

@@ -12,7 +12,7 @@ from magnetar import Client
 from magnetar.errors import LedgerError, NotOwner
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerRepository
-from tests.broker.cluster.balance.test_hand_off import LIMITS
+from tests.broker.cluster.balance.acquainted import LIMITS
 from tests.broker.world import TOPIC, Publisher, world
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually

@@ -3,65 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any
 
 import grpc
 import pytest
 
 from broker.api.requests import SYSTEM
-from broker.cluster.catalog.namespace_watch import TopicWatcher
-from broker.cluster.catalog.topic_catalog import CatalogTopic
 from broker.settings import BrokerLimits
-from magnetar.errors import ConnectionFailed, ConnectionLoss, InvalidArgument, MagnetarError
-from magnetar.topic import TopicName
+from magnetar.errors import ConnectionFailed, ConnectionLoss, InvalidArgument
 from magnetar.wire import broker_pb2 as pb
 from metadata import paths
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.topics import TopicRepository
 from tenants.errors import NamespaceNotFound
+from tests.broker.cluster.catalog.watching import ANY, NAMESPACE, Watching, full, named
 from tests.broker.served import channel_to, served
-from tests.broker.world import Node, settle, world
+from tests.broker.world import settle, world
 from tests.support.waiting import eventually
 
-NAMESPACE = "public/default"
 ORDERS = "persistent://public/default/orders"
-ANY = "persistent://public/default/.*"
 QUICK = BrokerLimits(listing_pause_s=0.0)
-
-
-@dataclass
-class Watching:
-    """The topic lists that a watcher received, in order."""
-
-    reports: list[dict[str, int]] = field(default_factory=list)
-    ended: list[MagnetarError] = field(default_factory=list)
-    watcher: TopicWatcher = None  # type: ignore[assignment]
-
-    @classmethod
-    async def open(
-        cls, node: Node, pattern: str = "", topics: Sequence[str] = (), namespace: str = NAMESPACE
-    ) -> Watching:
-        made = cls()
-        made.watcher = await node.broker.parts.topic_watches.open(
-            namespace, pattern, topics, made._record, made.ended.append
-        )
-        return made
-
-    def _record(self, topics: list[CatalogTopic]) -> None:
-        self.reports.append({topic.name: topic.partitions for topic in topics})
-
-    async def sees(self, expected: dict[str, int]) -> None:
-        await eventually(lambda: bool(self.reports) and self.reports[-1] == expected)
-
-
-def named(local: str) -> TopicName:
-    return TopicName.parse(local)
-
-
-def full(local: str) -> str:
-    return named(local).full
 
 
 async def test_first_all_there_are_then_every_change() -> None:

@@ -23,7 +23,7 @@ from broker.features.groups.assigned_group import AssignedGroup
 from broker.features.groups.assignors import by_range, uniformly
 from broker.features.groups.store import GroupStore
 from broker.settings import GroupLimits
-from tests.broker.features.groups.test_group import refusal
+from tests.broker.features.groups.refusals import refusal
 from tests.broker.records import decode, encode
 
 A, B = b"a" * 16, b"b" * 16

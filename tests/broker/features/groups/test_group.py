@@ -11,6 +11,7 @@ from broker.features.groups.api import Caller, GroupError, GroupState, Join, Mem
 from broker.features.groups.group import Group
 from broker.features.groups.records import GroupStored
 from broker.settings import GroupLimits
+from tests.broker.features.groups.refusals import refusal
 from tests.broker.records import decode, encode
 
 SESSION_S, REBALANCE_S = 10, 60
@@ -90,14 +91,6 @@ class Harness:
     @property
     def state(self) -> GroupState:
         return self.group.describe().state
-
-
-def refusal(call, *arguments, **options) -> Problem | None:
-    try:
-        call(*arguments, **options)
-    except GroupError as error:
-        return error.problem
-    return None
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ from broker.topic.state.transaction_state import Ranges
 from magnetar.dead_letter import ABORTED_REASON
 from magnetar.errors import TransactionConflict
 from tests.broker.features.transactions.conftest import RELOADS, Transaction, publish, reload
-from tests.broker.features.transactions.test_acknowledging import backlog, in_entries
+from tests.broker.features.transactions.subscribed import backlog, in_entries
 from tests.broker.world import Publisher, Subscriber, positions_of, settle
 from tests.support.waiting import eventually
 

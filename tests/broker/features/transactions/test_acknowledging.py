@@ -16,22 +16,12 @@ from magnetar.errors import (
     TransactionConflict,
 )
 from tenants.policies import UNLIMITED, TopicPolicies
-from tests.broker.features.transactions.conftest import RELOADS, Transaction, publish, reload
+from tests.broker.features.transactions.conftest import RELOADS, Transaction, reload
+from tests.broker.features.transactions.subscribed import backlog, in_entries, received
 from tests.broker.world import Publisher, Subscriber, positions_of, settle
 from tests.support.waiting import eventually
 
 KINDS = pytest.mark.parametrize("kind", [SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED])
-
-
-async def received(node, **options):
-    subscriber = await Subscriber.open(node, **options)
-    await publish(node, b"a", b"b", b"c")
-    await subscriber.receive(3)
-    return subscriber, positions_of(subscriber.deliveries)
-
-
-async def backlog(node) -> int:
-    return (await node.topic()).subscription_named("s").backlog_messages
 
 
 @KINDS
@@ -151,14 +141,6 @@ async def test_a_message_that_became_pending_after_its_consumer_left_waits_too(n
 
     assert await successor.receive(1 if commits else 2) == [b"b", *[b"a"] * (not commits)]
     assert await backlog(node) == (1 if commits else 2)
-
-
-async def in_entries(node, *payloads: bytes):
-    subscriber = await Subscriber.open(node)
-    for one in payloads:
-        await publish(node, one)
-    await subscriber.receive(len(payloads))
-    return subscriber, positions_of(subscriber.deliveries)
 
 
 @RELOADS

@@ -10,8 +10,8 @@ from broker.topic.state.release_times import SPARE_RELEASES, ReleaseTimes
 from broker.topic.state.transaction_records import MessagesReleased
 from tenants.policies import TopicPolicies
 from tests.broker.features.transactions.conftest import Transaction, publish, reload
-from tests.broker.features.transactions.test_acknowledging import backlog, received
-from tests.broker.topic.subscriptions.test_expiry import MINUTE, maintained
+from tests.broker.features.transactions.subscribed import backlog, received
+from tests.broker.topic.subscriptions.expiring import MINUTE, maintained
 from tests.broker.world import Subscriber
 from tests.support.waiting import eventually
 

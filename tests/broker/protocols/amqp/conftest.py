@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 
 import pika
 import pytest
-from pika.exceptions import AMQPError
+from pika.exceptions import AMQPError, ChannelClosedByBroker
 
 from tests.broker.protocols.pulsar.cluster import running_cluster
 from tests.support.waiting import eventually_blocking
@@ -114,3 +114,7 @@ class Inbox(list):
     def bodies(self, expected: int) -> list[bytes]:
         process_events_until(self.channel, lambda: len(self) >= expected)
         return [body for _, _, body in self]
+
+
+def refused(code: int):
+    return pytest.raises(ChannelClosedByBroker, match=rf"^\({code},")

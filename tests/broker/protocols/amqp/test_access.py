@@ -14,20 +14,13 @@ from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.protocols.amqp.methods import Method
 from magnetar.errors import ConsumerBusy
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import KEY, QUICK, access, client, prepare
+from tests.broker.access.guarded import QUICK, access, client, prepare
+from tests.broker.protocols.amqp.logins import as_role, token
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.certificates import Authority
 from tests.support.waiting import eventually
 
 __all__ = ["made"]
-
-
-def token(role: str, **claims) -> str:
-    return f"token:{KEY.sign({'sub': role, **claims})}"
-
-
-def as_role(node, role: str, **claims):
-    return connected(node.amqp_address, role, token(role, **claims), "shop/sales")
 
 
 @pytest.fixture

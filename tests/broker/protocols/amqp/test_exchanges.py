@@ -5,7 +5,7 @@ from decimal import Decimal
 
 import pika
 import pytest
-from pika.exceptions import ChannelClosedByBroker, UnroutableError
+from pika.exceptions import UnroutableError
 
 from tests.broker.protocols.amqp.conftest import (
     Inbox,
@@ -16,11 +16,8 @@ from tests.broker.protocols.amqp.conftest import (
     new_name,
     ours,
     publish,
+    refused,
 )
-
-
-def refused(code: int):
-    return pytest.raises(ChannelClosedByBroker, match=rf"^\({code},")
 
 
 @pytest.mark.parametrize("is_temporary", [False, True])

@@ -10,8 +10,8 @@ from broker.protocols.amqp.methods import Method
 from broker.settings import BrokerLimits
 from magnetar import ConsumerType
 from metadata.levels import LEVEL
+from tests.broker.protocols.amqp.brokers import cluster, raw, short_leases
 from tests.broker.protocols.amqp.raw import Closed
-from tests.broker.protocols.amqp.test_failures import cluster, raw, short_leases
 from tests.client.resizing.keyed import WAIT_MS
 from tests.support.waiting import eventually
 

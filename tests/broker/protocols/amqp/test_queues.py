@@ -13,8 +13,8 @@ from tests.broker.protocols.amqp.conftest import (
     new_name,
     process_events_until,
     publish,
+    refused,
 )
-from tests.broker.protocols.amqp.test_exchanges import refused
 
 BOTH = pytest.mark.parametrize("is_temporary", [False, True])
 

@@ -11,33 +11,9 @@ from broker.cluster.links.link_pb2 import Attach
 from broker.features.queues.routing.message import Message, properties_of
 from broker.topic.on_done import done
 from tests.broker.protocols.amqp.conftest import WAIT_S, declare, ours
+from tests.broker.protocols.amqp.sink import BODIES, Sink
 
 NAMESPACE = "public/default"
-BODIES = [b"a", b"b", b"c", b"d"]
-
-
-class Sink:
-    """Offers `rooms[n]` after n deliveries, but refuses those whose numbers are in `refused`.
-
-    A consumer does that when another one of its channel has just used the global prefetch.
-    """
-
-    def __init__(self, rooms: list[int], refused: set[int]) -> None:
-        self._rooms, self._refused, self._deliveries = rooms, refused, 0
-        self.bodies: list[bytes] = []
-        self.has_all = asyncio.Event()
-
-    def credit(self) -> int:
-        return self._rooms[min(self._deliveries, len(self._rooms) - 1)]
-
-    def deliver(self, message, _held) -> bool:
-        self._deliveries += 1
-        if self._deliveries in self._refused:
-            return False
-        self.bodies.append(message.body)
-        if len(self.bodies) == len(BODIES):
-            self.has_all.set()
-        return True
 
 
 async def consumed(node, name: str, sink: Sink, *, is_batch: bool) -> list[bytes]:

@@ -11,8 +11,8 @@ from broker.settings import BrokerLimits
 from ledger.run_writer import SequentialWriter
 from magnetar.errors import BacklogQuotaExceeded, LedgerClosed
 from metadata.spilled_ledgers import SpilledLedgers
+from tests.broker.protocols.amqp.brokers import cluster, short_leases
 from tests.broker.protocols.amqp.raw import Closed
-from tests.broker.protocols.amqp.test_failures import cluster, short_leases
 from tests.support.waiting import eventually
 
 __all__ = ["cluster", "short_leases"]

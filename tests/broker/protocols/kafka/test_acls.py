@@ -17,40 +17,13 @@ from broker.protocols.kafka.messages.acls import DescribeAclsRequest
 from magnetar.errors import Unauthorized
 from magnetar.topic import TopicName
 from tests.broker.access.guarded import bearer, client, get
-from tests.broker.protocols.kafka.test_security import SALES, grant, logged_in, node, password
+from tests.broker.protocols.kafka.confluent_calls import acl, call, config
+from tests.broker.protocols.kafka.secured import SALES, grant, logged_in, node
 from tests.support.waiting import eventually
 
 __all__ = ["node"]
 
 ALL = "ANY", None, "ANY", None, None, "ANY", "ANY"
-
-
-def config(node, role: str, **more) -> dict:
-    return {
-        "bootstrap.servers": str(node.kafka_address),
-        "log_level": 0,
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "PLAIN",
-        "sasl.username": f"{SALES}/{role}",
-        "sasl.password": password(role),
-    } | {name.replace("_", "."): value for name, value in more.items()}
-
-
-def acl(role, operation, kind, name, pattern="LITERAL", permission="ALLOW") -> kafka.AclBinding:
-    return kafka.AclBinding(kind, name, pattern, f"User:{role}", "*", operation, permission)
-
-
-async def call(node, role: str, method: str, *arguments):
-    """Return the result of an admin call, or the list of its results."""
-
-    def work():
-        admin = kafka.AdminClient(config(node, role))
-        found = getattr(admin, method)(*arguments)
-        return (
-            [x.result(30) for x in found.values()] if isinstance(found, dict) else found.result(30)
-        )
-
-    return await asyncio.to_thread(work)
 
 
 async def refusal(*arguments) -> int:

@@ -16,10 +16,10 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewPartitions, Ne
 
 from magnetar import HashingScheme
 from magnetar.sending.routing import hash_of
+from tests.broker.protocols.kafka.confluent_calls import WAIT_S, consume
 from tests.broker.protocols.pulsar.cluster import running_cluster
 from tests.support.waiting import eventually_blocking
 
-WAIT_S = 60
 VALUES = [b"%d" % number * 20 for number in range(200)]
 
 
@@ -64,17 +64,6 @@ def consumer(settings, topic: str, **more):
     )
     made.subscribe([topic])
     return closing(made)
-
-
-def consume(count: int, *consumers) -> list:
-    found = []
-    eventually_blocking(
-        lambda: [found.extend(one.consume(100, 0.02)) for one in consumers] and len(found) >= count,
-        timeout_s=WAIT_S,
-        pause_s=0,
-    )
-    assert not any(one.error() for one in found)
-    return found
 
 
 def test_confluent_kafka_produces_with_each_compression_and_consumes_in_a_group(settings, topic):

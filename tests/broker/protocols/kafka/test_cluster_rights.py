@@ -9,8 +9,8 @@ from broker.protocols.kafka.messages import acls, cluster, inspection, maintenan
 from broker.protocols.kafka.topics import BROKER, DELETE, SET
 from tenants.acl_index import CLUSTER_NAME, OPERATIONS
 from tests.broker.access.guarded import client
-from tests.broker.protocols.kafka.test_inspection import producers, sizes
-from tests.broker.protocols.kafka.test_security import grant, logged_in, node
+from tests.broker.protocols.kafka.admin_requests import producers, sizes
+from tests.broker.protocols.kafka.secured import grant, logged_in, node
 from tests.sim.kafka.wire import batch, produce
 from tests.support.waiting import eventually
 

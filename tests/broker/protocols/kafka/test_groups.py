@@ -15,16 +15,11 @@ from magnetar import Client
 from magnetar.errors import NotOwner, ResourceInUse
 from magnetar.topic import TopicName
 from tests.broker.access.guarded import get
+from tests.broker.protocols.kafka.admin_requests import DAY_MS, listed
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka.wire import batch, fetch
 from tests.support.waiting import eventually
-
-DAY_MS = 24 * 3_600_000
-
-
-async def listed(raw) -> dict[str, str]:
-    return {one.group: one.state for one in (await raw.call(groups.ListGroupsRequest())).groups}
 
 
 @pytest.mark.parametrize("how", ["unload", "crash", "snapshot"])

@@ -12,9 +12,10 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.fetch import MAX_TIMESTAMP
 from broker.protocols.kafka.messages import cluster, inspection, maintenance, records
 from broker.topic.fetching.fetcher import Fetcher
+from tests.broker.protocols.kafka.admin_requests import producers, sizes
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_transactions import Producer
+from tests.broker.protocols.kafka.transacting import Producer
 from tests.sim.kafka.wire import TIME_MS, batch
 from tests.support.waiting import eventually
 
@@ -134,11 +135,6 @@ async def test_each_special_timestamp_needs_its_version(raw, time_ms, first_vers
     assert (older.error, found.error, found.offset) == (Code.UNSUPPORTED_VERSION, 0, offset)
 
 
-async def producers(raw, topic: str = "t", index: int = 0) -> inspection.PartitionProducers:
-    request = inspection.DescribeProducersRequest([maintenance.TopicPartitions(topic, [index])])
-    return (await raw.call(request)).topics[0].partitions[0]
-
-
 async def test_producers_are_described_with_their_open_transactions_after_a_crash(raw, loaded):
     await raw.produce("t", batch(b"without an id"))
     await raw.produce("t", batch(b"a", b"b", producer_id=7, producer_epoch=2, base_sequence=0))
@@ -169,13 +165,6 @@ async def test_a_forgotten_producer_is_described_while_its_transaction_is_open(n
 
     assert (found.producer_id, found.transaction_start) == (producer.producer_id, 0)
     assert found.last_timestamp_ms > 0
-
-
-async def sizes(raw, *wanted: maintenance.TopicPartitions) -> dict[tuple[str, int], int]:
-    response = await raw.call(inspection.DescribeLogDirsRequest(wanted or None))
-    [found] = response.directories
-    assert not found.error
-    return {(x.name, one.index): one.size_bytes for x in found.topics for one in x.partitions}
 
 
 async def test_sizes_are_known_without_loading_and_after_a_crash(raw, sdk, loaded):

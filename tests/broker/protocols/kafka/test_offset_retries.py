@@ -11,8 +11,8 @@ from confluent_kafka import Consumer, TopicPartition
 from broker.cluster.ownership.ownership import Decision, Verdict
 from broker.features.groups.coordinator import Coordinator, topic_of
 from magnetar.errors import ConnectionLoss
+from tests.broker.protocols.kafka.confluent_calls import consume
 from tests.broker.protocols.kafka.conftest import KAFKA
-from tests.broker.protocols.kafka.test_clients import consume
 from tests.sim.kafka.wire import batch
 
 pytestmark = pytest.mark.extended

@@ -10,9 +10,9 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import records, topics
 from magnetar import InitialPosition
 from magnetar.entry import kafka
+from tests.broker.call_counts import calls_per_message, total
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.test_publish_calls import calls_per_message, total
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually

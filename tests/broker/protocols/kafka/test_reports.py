@@ -10,9 +10,9 @@ from broker.features.groups.coordinator import topic_of
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
 from magnetar import MessageId
+from tests.broker.protocols.kafka.admin_requests import DAY_MS, listed
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_groups import DAY_MS, listed
-from tests.broker.protocols.kafka.test_transactions import (
+from tests.broker.protocols.kafka.transacting import (
     Producer,
     abandon_all,
     committed_values,

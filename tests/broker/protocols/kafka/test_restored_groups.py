@@ -10,7 +10,7 @@ import pytest
 
 from broker.settings import BrokerLimits
 from demo.ports import free_port
-from tests.broker.protocols.kafka.test_restores import Cluster, serves
+from tests.broker.protocols.kafka.restorable import Cluster, serves
 from tests.sim.kafka import wire
 from tests.support.cluster import BROKERS
 from tests.support.waiting import eventually

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from contextlib import asynccontextmanager
 from functools import partial
 
 import pytest
@@ -16,36 +15,15 @@ from broker.settings import BrokerLimits
 from broker.topic.restore_gap import RE_CREATED_MS
 from magnetar import Client
 from magnetar.entry import kafka
-from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_share_groups import starts, take
-from tests.broker.protocols.kafka.test_transactions import Producer, committed_values, stable_offset
-from tests.broker.service.administration.test_unclaimed_ledgers import with_messages
+from tests.broker.protocols.kafka.restorable import BROKER, Cluster, serves
+from tests.broker.protocols.kafka.sharing import starts, take
+from tests.broker.protocols.kafka.transacting import Producer, committed_values, stable_offset
+from tests.broker.service.administration.unclaimed import with_messages
 from tests.chaos.traffic import read_log
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
-from tests.support.cluster import BROKERS, COLLECTING_BOOKIE, ClusterOnDisk
+from tests.support.cluster import COLLECTING_BOOKIE
 from tests.support.waiting import eventually
-
-BROKER = BROKERS[0]
-
-
-class Cluster(ClusterOnDisk):
-    def loaded(self, name="t-partition-0"):
-        return self.brokers[BROKER].broker.registry.get(f"persistent://public/default/{name}")
-
-    def connected(self):
-        return connected(self.brokers[BROKER].kafka_address)
-
-    @asynccontextmanager
-    async def restored(self, backup):
-        await self.restore(backup)
-        async with self.connected() as raw:
-            await eventually(lambda: serves(raw))
-            yield raw
-
-
-async def serves(raw) -> bool:
-    return (await raw.offset("t", -1)).error in (Code.NONE, Code.UNKNOWN_TOPIC_OR_PARTITION)
 
 
 @pytest.fixture

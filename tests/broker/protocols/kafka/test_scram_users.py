@@ -17,8 +17,8 @@ from broker.protocols.kafka.messages import users as wire
 from broker.protocols.kafka.messages.quotas import DescribeClientQuotasRequest, QuotaFilter
 from tests.broker.access.guarded import get
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_scram_login import APP, SECRET, accepts, log_in, node, users
-from tests.broker.protocols.kafka.test_security import SALES, logged_in, password
+from tests.broker.protocols.kafka.scram import APP, SECRET, accepts, log_in, node, users
+from tests.broker.protocols.kafka.secured import SALES, logged_in, password
 
 __all__ = ["node", "users"]
 

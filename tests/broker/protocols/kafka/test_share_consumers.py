@@ -10,9 +10,9 @@ from confluent_kafka import admin as kafka
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import shares
-from tests.broker.protocols.kafka.test_acls import acl, call, config
-from tests.broker.protocols.kafka.test_security import logged_in, node
-from tests.broker.protocols.kafka.test_share_groups import (
+from tests.broker.protocols.kafka.confluent_calls import acl, call, config
+from tests.broker.protocols.kafka.secured import logged_in, node
+from tests.broker.protocols.kafka.sharing import (
     EARLIEST,
     configure,
     delete_group,

@@ -22,7 +22,17 @@ from metadata.levels import LEVEL
 from metadata.store import child_names
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_transactions import Producer
+from tests.broker.protocols.kafka.sharing import (
+    EARLIEST,
+    WAIT_MS,
+    configure,
+    delete_group,
+    has_nothing,
+    moving,
+    starts,
+    take,
+)
+from tests.broker.protocols.kafka.transacting import Producer
 from tests.sim.kafka.share_member import (
     ACCEPT,
     REJECT,
@@ -35,9 +45,7 @@ from tests.sim.kafka.share_member import (
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
-WAIT_MS = 20_000
 LOG_APPEND_TIME = 1
-EARLIEST = {"share.auto.offset.reset": "earliest"}
 
 
 @pytest.fixture
@@ -55,47 +63,9 @@ async def join(node):
         yield joined
 
 
-async def take(member: ShareMember, count: int, **fields) -> dict[int, tuple[bytes, int]]:
-    """Fetch until `count` records are acquired. Return their values and delivery counts."""
-    found = {}
-    while len(found) < count:
-        response = await member.fetch(WAIT_MS, **fields)
-        assert [one.error for one in partitions_in(response)] == [0], response
-        assert partitions_in(response)[0].acquired
-        found |= acquired_in(partitions_in(response)[0])
-    return found
-
-
-async def has_nothing(member: ShareMember) -> bool:
-    response = await member.fetch()
-    return not (response.error or any(x.error or x.acquired for x in partitions_in(response)))
-
-
-async def configure(raw, configs: dict, group: str = "g") -> int:
-    changes = [topics.ConfigChange(name, 0, value) for name, value in configs.items()]
-    request = topics.IncrementalAlterConfigsRequest([topics.ConfigChanges(GROUP, group, changes)])
-    return (await raw.call(request)).resources[0].error
-
-
 async def configs_of(raw) -> dict[str, str]:
     request = topics.DescribeConfigsRequest([topics.WantedConfigs(GROUP, "g")])
     return {one.name: one.value for one in (await raw.call(request)).resources[0].configs}
-
-
-async def starts(raw, topic: str = "t") -> list[tuple[int, int]]:
-    """Return the start offset and the lag of each partition."""
-    [group] = (await raw.call(shares.DescribeOffsetsRequest([shares.WantedGroup("g")]))).groups
-    assert not group.error
-    return [(x.offset, x.lag) for one in group.topics if one.name == topic for x in one.partitions]
-
-
-def moving(offset: int, topic: str = "t", index: int = 0) -> shares.AlterOffsetsRequest:
-    starts = [shares.NewStarts(topic, [shares.NewStart(index, offset)])]
-    return shares.AlterOffsetsRequest("g", starts)
-
-
-async def delete_group(raw) -> int:
-    return (await raw.call(groups.DeleteGroupsRequest(["g"]))).groups[0].error
 
 
 async def test_each_outcome_is_applied_and_survives_a_crash(raw, join, loaded):

@@ -19,8 +19,8 @@ from magnetar.topic import TopicName
 from metadata.levels import REPLICATED_GROUPS
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import RawClient, connected
-from tests.broker.protocols.kafka.test_share_groups import take
-from tests.broker.protocols.kafka.test_transactions import Producer
+from tests.broker.protocols.kafka.sharing import take
+from tests.broker.protocols.kafka.transacting import Producer
 from tests.broker.topic.replication.clusters import LIMITS, Cluster, clusters
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember

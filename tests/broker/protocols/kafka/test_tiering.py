@@ -9,9 +9,9 @@ from broker.protocols.kafka.fetch import EARLIEST, EARLIEST_LOCAL, FIRST_PENDING
 from broker.protocols.kafka.messages import inspection
 from broker.protocols.kafka.tiering import COPY_DISABLE, DELETE_ON_DISABLE, ENABLE
 from tests.broker.offloading import OFFLOAD_LIMITS, offloaded
+from tests.broker.protocols.kafka.admin_requests import alter, configs_of
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.broker.protocols.kafka.test_topics import alter, configs_of
 from tests.memory_objects import MemoryObjects
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually

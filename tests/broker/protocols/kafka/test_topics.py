@@ -8,22 +8,13 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import acls, cluster, maintenance, topics
 from broker.settings import KafkaLimits
 from metadata.levels import LEVEL
+from tests.broker.protocols.kafka.admin_requests import alter, configs_of
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
 WEEK_MINUTES = 7 * 24 * 60
-
-
-async def configs_of(raw, topic: str = "t") -> dict[str, tuple[str, int]]:
-    response = await raw.call(topics.DescribeConfigsRequest([topics.WantedConfigs(2, topic)]))
-    return {one.name: (one.value, one.source) for one in response.resources[0].configs}
-
-
-async def alter(raw, name: str, value: str | None, operation: int = 0) -> int:
-    changes = topics.ConfigChanges(2, "t", [topics.ConfigChange(name, operation, value)])
-    return (await raw.call(topics.IncrementalAlterConfigsRequest([changes]))).resources[0].error
 
 
 async def test_metadata_loads_nothing_and_only_the_leader_serves(made, node, raw):

@@ -16,21 +16,11 @@ from magnetar.errors import Unauthorized
 from magnetar.mqtt_filters import filter_grant_topic
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, QUICK, access, client, prepare, until_allowed
-from tests.broker.protocols.amqp.test_access import token
+from tests.broker.protocols.mqtt.logins import OWN, TOPIC, as_role
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, connected
 from tests.certificates import Authority
 
 __all__ = ["made"]
-
-TOPIC = "shop/sales/mqtt"
-OWN = filter_grant_topic("devices/{client}/#", TOPIC)
-
-
-def as_role(node, role: str, client_id="", claims=(), **options):
-    password = token(role, **dict(claims))
-    return connected(
-        node.mqtt_address, client_id, user="shop/sales/x", password=password, **options
-    )
 
 
 @pytest.fixture

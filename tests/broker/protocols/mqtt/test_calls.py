@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from tests.broker.test_publish_calls import calls_per_message, total
+from tests.broker.call_counts import calls_per_message, total
 
 
 @pytest.mark.extended

@@ -8,10 +8,9 @@ from broker.features.mqtt.state.records import Retained
 from metadata.ledgers import LedgerRepository
 from metadata.topics import all_topics
 from tests.broker.protocols.mqtt.conftest import TOPIC
-from tests.broker.protocols.mqtt.test_failures import offline
-from tests.broker.protocols.mqtt.test_owed_messages import NO_RETENTION, Fleet
-from tests.broker.protocols.mqtt.test_retained import all_retained, filled
-from tests.broker.protocols.mqtt.test_system_topics import end_interval, figures_of
+from tests.broker.protocols.mqtt.offline_sessions import NO_RETENTION, Fleet, offline
+from tests.broker.protocols.mqtt.retaining import all_retained, filled
+from tests.broker.protocols.mqtt.system_figures import end_interval, figures_of
 from tests.support.waiting import eventually
 
 AS_PUBLISHED = 1 << 3

@@ -10,8 +10,8 @@ from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
 from metadata.levels import NO_BOUND
+from tests.broker.protocols.mqtt.offline_sessions import HOW, numbers, offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
-from tests.broker.protocols.mqtt.test_failures import HOW, numbers, offline
 from tests.support.waiting import eventually
 
 

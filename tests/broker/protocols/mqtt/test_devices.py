@@ -22,7 +22,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
-from tests.broker.protocols.mqtt.test_resuming import watching, wills_of, without_owner
+from tests.broker.protocols.mqtt.wills import watching, wills_of, without_owner
 from tests.support.waiting import eventually
 
 extended = pytest.mark.extended

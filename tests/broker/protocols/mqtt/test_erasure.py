@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from tests.broker.protocols.mqtt.conftest import TOPIC
+from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT
-from tests.broker.protocols.mqtt.test_failures import offline
 from tests.support.waiting import eventually
 
 

@@ -6,8 +6,9 @@ import pytest
 
 from broker.features.mqtt_exchange.forwarder import Forwarder
 from serverlib.runtime.cycles import breaking_cycles
-from tests.broker.protocols.mqtt.test_exchange import short_leases, worker
-from tests.broker.test_freeing import TOPICS, assert_freed, no_collector, watch
+from tests.broker.freeing import TOPICS, assert_freed, no_collector, watch
+from tests.broker.protocols.amqp.brokers import short_leases
+from tests.broker.protocols.mqtt.joined import worker
 
 __all__ = ["no_collector", "short_leases", "worker"]
 

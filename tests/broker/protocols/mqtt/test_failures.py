@@ -12,21 +12,11 @@ from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar import InitialPosition
 from tests.broker.protocols.mqtt.fuzz import fuzz
+from tests.broker.protocols.mqtt.offline_sessions import HOW, numbers, offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
 from tests.support.waiting import eventually
 
-HOW = pytest.mark.parametrize("how", ["abandon", "unload", "snapshot"])
 WAIT_MS = 60_000
-
-
-def numbers(first: int, end: int) -> list[bytes]:
-    return [b"%d" % number for number in range(first, end)]
-
-
-async def offline(cluster, client_id: str, *filters: str, qos=1) -> None:
-    one = await cluster.client(client_id, **PERSISTENT)
-    await one.subscribe(*filters, qos=qos)
-    await one.disconnect()
 
 
 @HOW

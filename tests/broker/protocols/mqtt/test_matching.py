@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from itertools import product
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -14,23 +11,10 @@ from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.protocols.mqtt.fields import varint_at
 from broker.protocols.mqtt.packets import Codec
 from broker.settings import MqttLimits
-from magnetar.mqtt_filters import covers, filter_grant_topic, is_filter, is_topic, split_grant_topic
+from magnetar.mqtt_filters import covers, filter_grant_topic, split_grant_topic
+from tests.broker.protocols.mqtt.topic_filters import FILTERS, TOPICS, matches
 
 SEEDED = settings(derandomize=True, deadline=None, max_examples=200)
-
-
-def paths(levels, most):
-    return ["/".join(one) for size in range(1, most + 1) for one in product(levels, repeat=size)]
-
-
-TOPICS = [*filter(is_topic, paths(["a", "b", "", "$s"], 4))]
-FILTERS = [*filter(is_filter, paths(["a", "", "$s", "+", "#"], 3))]
-
-
-def matches(topic_filter: str, topic: str) -> bool:
-    pattern = re.escape(topic_filter).replace(r"\+", "[^/]*").replace(r"/\#", "(/.*)?")
-    is_hidden = topic[0] == "$" and topic_filter[0] in "+#"
-    return not is_hidden and bool(re.fullmatch(pattern.replace(r"\#", ".*"), topic))
 
 
 def tree_of(keys):

@@ -8,8 +8,8 @@ import pytest
 from broker.cluster.balance.load import _moves_without_loss
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import ResourceInUse
+from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT
-from tests.broker.protocols.mqtt.test_failures import offline
 from tests.support.waiting import eventually
 
 

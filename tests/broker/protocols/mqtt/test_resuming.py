@@ -10,52 +10,19 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import NotOwner, TopicNotFound
-from tests.broker.protocols.mqtt.conftest import TOPIC
+from tests.broker.protocols.mqtt.offline_sessions import HOW, numbers
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
-from tests.broker.protocols.mqtt.test_failures import HOW, numbers
+from tests.broker.protocols.mqtt.wills import WILLS, link, watching, wills_of, without_owner
 from tests.support.waiting import eventually
-
-WILLS = "wills"
 
 
 def coordinator(cluster):
     return cluster.topic.features.get(Mqtt).coordinator
 
 
-def link(node):
-    return node.broker.mqtt.links[TOPIC]
-
-
-async def watching(cluster, node=None):
-    watcher = await cluster.client("", node)
-    await watcher.subscribe(WILLS)
-    return watcher
-
-
-async def wills_of(watcher) -> list[bytes]:
-    """Return the wills that were published up to now."""
-    await watcher.publish(WILLS, b"end")
-    found = []
-    while (one := await watcher.payloads()) != [b"end"]:
-        found += one
-    return found
-
-
 async def crash(node) -> None:
     await node.abort()
     node.stop = lambda: asyncio.sleep(0)
-
-
-def without_owner(node) -> asyncio.Event:
-    """Keep a broker's link from finding an owner, until the result is set."""
-    gate, find = asyncio.Event(), link(node).find_owner
-
-    async def find_later(unreachable):
-        await gate.wait()
-        return await find(unreachable)
-
-    link(node).find_owner = find_later
-    return gate
 
 
 def lose_responses(node) -> None:

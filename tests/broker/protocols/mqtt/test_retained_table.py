@@ -13,7 +13,7 @@ from broker.features.mqtt.retained.table import NotLoaded, Recent, RetainedTable
 from broker.features.mqtt.state.records import Retained
 from magnetar.errors import CorruptRecord
 from metadata.retained import RetainedRun
-from tests.broker.protocols.mqtt.test_matching import FILTERS, TOPICS, matches
+from tests.broker.protocols.mqtt.topic_filters import FILTERS, TOPICS, matches
 
 GOLDEN = Path(__file__).parents[2] / "golden" / "retained_run.v1.hex"
 

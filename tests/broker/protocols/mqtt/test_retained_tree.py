@@ -15,9 +15,9 @@ from magnetar.errors import InvalidArgument, MessageNotFound, Unauthorized
 from magnetar.mqtt_filters import covers, filter_grant_topic
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import QUICK, access, client, prepare
+from tests.broker.protocols.mqtt.logins import TOPIC, as_role
 from tests.broker.protocols.mqtt.raw import PERSISTENT
-from tests.broker.protocols.mqtt.test_access import TOPIC, as_role
-from tests.broker.protocols.mqtt.test_retained import (
+from tests.broker.protocols.mqtt.retaining import (
     SMALL,
     all_retained,
     retain,

@@ -6,8 +6,8 @@ import pytest
 
 from broker.features.mqtt.feature import Mqtt
 from magnetar.errors import NotSupported
+from tests.broker.peers.failing_over import fail_over, replicate
 from tests.broker.peers.sites import sites, stored
-from tests.broker.peers.test_failover import fail_over, replicate
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import Will, connected
 from tests.support.waiting import eventually

@@ -5,23 +5,11 @@ from __future__ import annotations
 import pytest
 
 from broker.features.mqtt.feature import Mqtt
-from broker.features.mqtt.system_topics import MAX_UNREAD_BYTES, PREFIX
+from broker.features.mqtt.system_topics import MAX_UNREAD_BYTES
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will
+from tests.broker.protocols.mqtt.system_figures import end_interval, figures_of
 
 NO_RETAINED = 2 << 4
-
-
-async def figures_of(client) -> dict[str, str]:
-    await client.sync()
-    found = {one.topic.removeprefix(PREFIX): one.payload.decode() for one in client.messages}
-    client.messages.clear()
-    return found
-
-
-def end_interval(cluster) -> None:
-    coordinator = cluster.topic.features.get(Mqtt).coordinator
-    coordinator.clients.subscribing.system_topics.update()
-    coordinator.commit()
 
 
 async def test_the_figures_are_those_of_the_clients_topic_and_are_not_stored(cluster):

@@ -5,8 +5,8 @@ import pytest
 from broker.features.mqtt.dispatch.routing import Routing
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
+from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
-from tests.broker.protocols.mqtt.test_failures import offline
 from tests.support.waiting import eventually
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import zlib
-from random import Random
 
 import pytest
 
@@ -13,46 +11,18 @@ from broker.topic.dispatch.chunk_tracker import MAX_CHUNKS
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.entry import pulsar
 from magnetar.errors import InvalidPayload
+from tests.broker.protocols.pulsar.chunking import A, B, send_chunks, until_no_backlog
+from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import connected
-from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
-from tests.client.entry.pulsar_batches import framed, single
 from tests.support.waiting import eventually
 
 WAIT_MS = 30_000
-A, B = (Random(seed).randbytes(300) * 3 for seed in (1, 2))
-
-
-async def send_chunks(node, order: str, topic: str = TOPIC) -> None:
-    """Send compressed chunks of A and B, as in "a0 b0 a1", and for "x" a message in one piece."""
-    async with connected(node.pulsar_address) as client:
-        await client.open_producer(topic)
-        for name in order.split():
-            metadata, payload = single(b"x")
-            if name != "x":
-                whole, number = {"a": A, "b": B}[name[0]], int(name[1])
-                fields = {
-                    "chunks": 3,
-                    "chunk_index": number,
-                    "partition_key": name[0].encode(),
-                    "chunked_message_id": name[0].encode(),
-                }
-                metadata, _ = single(whole, compression=2, properties=[{"key": b"p"}], **fields)
-                payload = zlib.compress(whole)[number * 120 :][: 120 if number < 2 else None]
-            client.send("send", framed(metadata, payload), producer_id=1)
-            await client.expect("send_receipt")
 
 
 @pytest.fixture
 async def served():
     async with broker() as both:
         yield both
-
-
-async def until_no_backlog(sdk) -> None:
-    async def is_empty():
-        return not (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
-
-    await eventually(is_empty)
 
 
 @pytest.mark.parametrize(

@@ -19,14 +19,10 @@ from tests.broker.protocols.pulsar.cluster import (
     received,
     send_batch,
 )
+from tests.broker.protocols.pulsar.compacting import compact, read_all
 from tests.support.waiting import eventually_blocking
 
 LATEST = [b"b1", b"d1", b"a2", b"c3"]
-
-
-def compact(sdk, topic) -> None:
-    sdk.admin.topics.compact(topic)
-    eventually_blocking(lambda: sdk.admin.topics.stats(topic).compaction.status == "SUCCESS")
 
 
 @pytest.fixture
@@ -39,13 +35,6 @@ def compacted(client, sdk, topic) -> str:
     producer.close()
     compact(sdk, topic)
     return topic
-
-
-def read_all(reader) -> list:
-    found = []
-    while reader.has_message_available():
-        found.append(reader.read_next(WAIT_MS))
-    return found
 
 
 @pytest.mark.parametrize("cluster", ["plain"], indirect=True)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
-from contextlib import asynccontextmanager
 from random import Random
 
 import aiohttp
@@ -19,28 +18,11 @@ from magnetar import Client
 from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
+from tests.broker.protocols.pulsar.connecting import TOPIC, broker, refusal
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import framed, single
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
-
-TOPIC = "persistent://public/default/t"
-
-
-@asynccontextmanager
-async def broker(**settings):
-    async with (
-        InProcessCluster() as made,
-        made.broker("b1", **{"pulsar_port": 0, **settings}) as node,
-        Client(f"magnetar://{node.address}") as sdk,
-    ):
-        yield node, sdk
-
-
-async def refusal(work) -> Code:
-    with pytest.raises(Refused) as caught:
-        await work
-    return Code(caught.value.code)
 
 
 async def test_a_malformed_frame_closes_only_its_connection():

@@ -15,7 +15,7 @@ from tests.broker.protocols.pulsar.cluster import (
     received,
     send_batch,
 )
-from tests.broker.protocols.pulsar.test_compacted import compact, read_all
+from tests.broker.protocols.pulsar.compacting import compact, read_all
 from tests.support.waiting import eventually_blocking
 
 pytestmark = pytest.mark.parametrize("cluster", ["plain"], indirect=True)

@@ -1,7 +1,7 @@
 """Pulsar's producers, while other connections hold the broker's memory."""
 
+from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import connected
-from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 from tests.support.waiting import eventually
 
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from broker.api.requests import SubscriptionKind
+from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import connected
-from tests.broker.protocols.pulsar.test_connections import TOPIC, broker
 
 PAYLOAD_BYTES = 1_000
 SHARED = SubscriptionKind.SHARED

@@ -15,20 +15,15 @@ from magnetar import AuthenticationToken
 from magnetar.enums import TlsMode
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client, prepare
-from tests.broker.access.test_providers import users
+from tests.broker.access.passwords import users
 from tests.broker.protocols.pulsar.cluster import SILENT, running_cluster
+from tests.broker.protocols.pulsar.connecting import refusal, token
 from tests.broker.protocols.pulsar.raw import connected
-from tests.broker.protocols.pulsar.test_connections import refusal
 from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider
 from tests.support.waiting import eventually_blocking
 
 __all__ = ["made"]
-
-
-def token(role: str, valid_s: float | None = None) -> dict:
-    claims = {"sub": role} | ({} if valid_s is None else {"exp": time.time() + valid_s})
-    return {"auth_method": "token", "auth_data": KEY.sign(claims).encode()}
 
 
 @pytest.mark.extended

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import hmac
 import json
 import logging
-import time
-from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import aiohttp
@@ -36,30 +33,12 @@ from tenants.secret_cipher import SecretCipher
 from tenants.users import UserAdministration, UserCache
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, access, bearer, client, prepare
-from tests.broker.protocols.rocketmq.raw import Refused, connected
+from tests.broker.protocols.rocketmq.raw import Refused
+from tests.broker.protocols.rocketmq.signatures import MINE, signature, signing
 
 __all__ = ["made"]
 
 OLD, NEW = "o" * 32, "n" * 32
-MINE = AccessKey("orders-app", "hidden-sécret")
-
-
-def signature(secret: str, ahead_s: float = 0) -> tuple[str, str]:
-    date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() + ahead_s))
-    return date, hmac.digest(secret.encode(), date.encode(), "sha1").hex()
-
-
-@asynccontextmanager
-async def signing(node, key=MINE, namespace="shop/sales", ahead_s=0, spell=str):
-    date, signed = signature(key.secret_key, ahead_s)
-    header = f"Credential={key.access_key}, SignedHeaders=x-mq-date-time, Signature={spell(signed)}"
-    async with connected(node.rocketmq_address, namespace=namespace) as raw:
-        raw.metadata[1:] = [
-            ("authorization", f"MQv2-HMAC-SHA1 {header}"),
-            ("x-mq-date-time", date),
-            ("x-mq-namespace", namespace),
-        ]
-        yield raw
 
 
 async def outcome(node, *arguments, **options) -> str:

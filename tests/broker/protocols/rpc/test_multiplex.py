@@ -20,6 +20,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
 from magnetar.wire.multiplex import WINDOW_BYTES
+from tests.broker.protocols.rpc.frames import opening
 from tests.broker.served import RawStream, channel_to, served
 from tests.broker.world import TOPIC, world
 from tests.support.waiting import eventually
@@ -198,15 +199,6 @@ async def test_streams_reconnect_and_resend_when_their_call_is_lost():
 
         await tickets
         assert [(await consumer.receive(30_000)).data for _ in sent] == sent
-
-
-def opening(stream_id, payload, method="Produce"):
-    return pb.MultiplexFrame(
-        open=[pb.OpenStream(stream_id=stream_id, method=method)],
-        stream_ids=[stream_id],
-        lengths=[len(payload)],
-        data=payload,
-    ).SerializeToString()
 
 
 OPEN_PRODUCER = pb.ProduceRequest(open=pb.OpenProducer(topic=TOPIC)).SerializeToString()

@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from dataclasses import dataclass
-from itertools import islice
 
 import pytest
-from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
-from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
+from confluent_kafka.schema_registry import Schema
+from confluent_kafka.schema_registry.avro import AvroDeserializer
 from confluent_kafka.schema_registry.error import SchemaRegistryError
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
-from confluent_kafka.serialization import MessageField, SerializationContext
 
 from magnetar import DeadLetterPolicy, InitialPosition, ProducerAccessMode, sync
 from magnetar.errors import IncompatibleSchema, InvalidArgument, InvalidPayload, ProducerBusy
@@ -22,68 +18,17 @@ from magnetar.receiving import prefixed_avro
 from magnetar.schema import AvroSchema, JsonSchema, ProtobufNativeSchema, StringSchema
 from magnetar.wire.admin_pb2 import SchemaRequest
 from tests.broker.access.guarded import KEY, access, client, prepare
-from tests.broker.access.test_providers import users
+from tests.broker.access.passwords import users
 from tests.broker.protocols.kafka.conftest import KAFKA
-from tests.broker.schemas.confluent.conftest import Api
+from tests.broker.schemas.confluent.serializing import VALUES, Kafka, avro
 from tests.broker.schemas.samples import V0, V1, record
-from tests.broker.schemas.test_registry import NEW, OLD, WAIT_MS, read
-
-KEYS, VALUES = (SerializationContext("t", one) for one in (MessageField.KEY, MessageField.VALUE))
+from tests.broker.schemas.versions import NEW, OLD, WAIT_MS, read
 
 
 @dataclass
 class Reading:
     place: str
     degrees: float = 0
-
-
-class Kafka:
-    """A producer and a consumer of the topic `t`, which run in a thread."""
-
-    def __init__(self, node, namespace="public/default", login=None, **registry):
-        self._servers = {"bootstrap.servers": str(node.kafka_address), **(login or {})}
-        self._registry = {"url": Api(node, namespace).url, **registry}
-
-    async def with_registry(self, work):
-        def run():
-            with SchemaRegistryClient(self._registry) as registry:
-                return work(registry)
-
-        return await asyncio.to_thread(run)
-
-    async def produce(self, serializer, value, key=None):
-        def work(registry):
-            results, producer = [], Producer(self._servers)
-            producer.produce(
-                "t",
-                serializer(registry)(value, VALUES),
-                key and AvroSerializer(registry, '"string"')(key, KEYS),
-                on_delivery=lambda error, _: results.append(error),
-            )
-            producer.flush(30)
-            assert results == [None]
-
-        await self.with_registry(work)
-
-    async def consume(self, deserializer, count=1):
-        """Return (key, value) of the first records."""
-
-        def work(registry):
-            options = {"group.id": "g", "enable.auto.commit": False, "fetch.wait.max.ms": 10}
-            consumer = Consumer(self._servers | options)
-            consumer.assign([TopicPartition("t", 0, 0)])
-            # A consumer that may not use its group reports that between the records.
-            events = (consumer.poll(0.1) for _ in range(300))
-            records = [*islice((x for x in events if x is not None and not x.error()), count)]
-            consumer.close()
-            keys, values = AvroDeserializer(registry), deserializer(registry)
-            return [(keys(one.key(), KEYS), values(one.value(), VALUES)) for one in records]
-
-        return await self.with_registry(work)
-
-
-def avro(definition):
-    return lambda registry: AvroSerializer(registry, json.dumps(definition))
 
 
 async def send(sdk, schema, value, topic="t"):

@@ -32,7 +32,7 @@ from magnetar.schema_info import SchemaInfo
 from metadata.schema_ids import SchemaIdRepository
 from tests.broker.access.guarded import access, bearer, client, prepare
 from tests.broker.schemas.confluent.conftest import Api
-from tests.broker.schemas.confluent.test_clients import Kafka, avro
+from tests.broker.schemas.confluent.serializing import Kafka, avro
 from tests.broker.schemas.samples import V0, V1, record
 
 ORDER = b"\x02"

@@ -9,29 +9,12 @@ from broker.service.administration.queues import exchanges
 from magnetar import ConsumerType, errors
 from magnetar.admin.exchange_values import BindingInfo
 from tests.broker.access.conftest import made
-from tests.broker.access.guarded import access, bearer, client, get, prepare
-from tests.broker.protocols.amqp.test_access import as_role
+from tests.broker.access.guarded import bearer, client, get
+from tests.broker.protocols.amqp.logins import as_role
+from tests.broker.service.administration.secured_exchange import IN, boss, nodes
 from tests.support.waiting import eventually
 
-__all__ = ["made"]
-IN = {"namespace": "shop/sales"}
-
-
-@pytest.fixture
-async def nodes(made):
-    async with made.broker("b1", access=access(), amqp_port=0) as first:
-        await prepare(first)
-        async with made.broker("b2", access=access()) as second:
-            yield first, second
-
-
-@pytest.fixture
-async def boss(nodes):
-    async with client(nodes[0], "boss") as one:
-        await one.admin.exchanges.create("x", "topic", **IN)
-        await one.admin.queues.create("a/b", **IN)
-        await one.admin.exchanges.bind("x", "a/b", "order.*", **IN)
-        yield one
+__all__ = ["boss", "made", "nodes"]
 
 
 async def metric(nodes, name):

@@ -32,8 +32,8 @@ from magnetar.errors import (
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, access, bearer, client, get, prepare
 from tests.broker.protocols.kafka.conftest import KAFKA, quick_mirror
-from tests.broker.protocols.kafka.test_security import SALES, logged_in
-from tests.broker.protocols.kafka.test_share_groups import EARLIEST, configure, starts
+from tests.broker.protocols.kafka.secured import SALES, logged_in
+from tests.broker.protocols.kafka.sharing import EARLIEST, configure, starts
 from tests.sim.kafka.share_member import ShareMember
 from tests.sim.kafka.wire import TIME_MS, batch
 from tests.support.waiting import eventually

@@ -9,7 +9,7 @@ from magnetar.admin.acl_values import Acl
 from magnetar.admin.exchange_values import QueueDefaults, QueuePolicy
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
-from tests.broker.service.administration.test_exchanges import IN, boss, nodes
+from tests.broker.service.administration.secured_exchange import IN, boss, nodes
 from tests.support.waiting import eventually
 
 __all__ = ["boss", "made", "nodes"]

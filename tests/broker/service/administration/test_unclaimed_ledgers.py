@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from pathlib import Path
 
 import pytest
 
-from broker.service.administration.unclaimed import COMPACTED, MESSAGES
+from broker.service.administration.unclaimed import COMPACTED
 from magnetar import Client
-from magnetar.admin.values import UnclaimedLedger
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
+from tests.broker.service.administration.unclaimed import LIMIT_S, with_messages
 from tests.chaos.traffic import read_log
 from tests.support.cluster import COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually
-
-LIMIT_S = 60.0
 
 
 async def publish(client: Client, topic: str, count: int) -> list[bytes]:
@@ -24,17 +21,6 @@ async def publish(client: Client, topic: str, count: int) -> list[bytes]:
     await (await producer.send_many(sent))
     await producer.close()
     return sent
-
-
-async def with_messages(client: Client, count: int, holds: str = MESSAGES) -> list[UnclaimedLedger]:
-    """Once bookies have found so many ledgers with messages."""
-    async with asyncio.timeout(LIMIT_S):
-        while True:
-            found = await client.admin.ledgers.unclaimed()
-            wanted = [one for one in found if one.holds == holds]
-            if len(wanted) == count:
-                return wanted
-            await asyncio.sleep(0.1)
 
 
 @pytest.mark.extended

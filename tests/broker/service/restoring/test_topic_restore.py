@@ -28,7 +28,7 @@ from metadata.tenants import PolicyRepository
 from metadata.topic_restores import TopicRestoreRepository
 from metadata.topics import TopicRepository
 from tests.broker.protocols.kafka import raw as kafka
-from tests.broker.protocols.kafka.test_share_groups import take
+from tests.broker.protocols.kafka.sharing import take
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.restoring.support import (
     SETTINGS,

@@ -18,7 +18,7 @@ from tests.broker.topic.compaction.compacted import (
     set_policies,
     shown,
 )
-from tests.broker.topic.compaction.test_lags import backlog, settle
+from tests.broker.topic.compaction.maintained import backlog, settle
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, read
 from tests.support.waiting import eventually
 

@@ -19,6 +19,7 @@ from tests.broker.topic.compaction.compacted import (
     set_policies,
     shown,
 )
+from tests.broker.topic.compaction.maintained import backlog, settle
 from tests.client.resizing.keyed import TOPIC, consumed
 from tests.support.waiting import eventually
 
@@ -42,22 +43,6 @@ def wait(cluster, monkeypatch):
 async def create(cluster, **policies) -> None:
     await cluster.create(0)
     await set_policies(cluster, **policies)
-
-
-async def settle(cluster) -> None:
-    """Run maintenance until the work that it starts is done."""
-
-    async def is_idle():
-        loaded = (one for node in cluster.nodes for one in node.broker.registry.all())
-        return not any(one.compactor.is_running for one in loaded)
-
-    for _ in range(3):
-        await cluster.maintain()
-        await eventually(is_idle)
-
-
-async def backlog(cluster) -> int:
-    return (await cluster.client.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
 
 
 @pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.KeyShared])

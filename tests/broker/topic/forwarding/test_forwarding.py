@@ -3,33 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import pytest
 
-from broker.topic.forwarding.sdk_forwarder import ForwarderLimits, SdkForwarder
+from broker.topic.forwarding.sdk_forwarder import ForwarderLimits
 from magnetar.entry import encode_batch
 from magnetar.errors import AlreadyClosed, InvalidTopicName, ProducerFenced
-from magnetar.runtime.network import Address
 from tests.broker.dead_lettering import DEAD, DeadLetterSource, dead_payloads
-from tests.broker.served import Served, served
-from tests.broker.world import TOPIC, Publisher, TestClock, settle, world
+from tests.broker.served import served
+from tests.broker.topic.forwarding.forwarders import forwarder_of
+from tests.broker.world import TOPIC, Publisher, settle, world
 from tests.support.waiting import eventually
 
 ELSEWHERE = "persistent://public/default/elsewhere"
-
-
-@asynccontextmanager
-async def forwarder_of(
-    broker: Served, limits: ForwarderLimits | None = None
-) -> AsyncIterator[SdkForwarder]:
-    made = SdkForwarder(Address.parse(broker.address), TestClock(), random.Random(1), limits)
-    try:
-        yield made
-    finally:
-        await made.close()
 
 
 def batch(name: str, first: int, *payloads: bytes) -> bytes:

@@ -4,7 +4,7 @@ import pytest
 
 from broker.topic.retention.expiry_timer import ExpiryTimer
 from tests.broker.topic.replication.clusters import TOPIC, clusters
-from tests.broker.topic.replication.test_subscriptions import subscribe
+from tests.broker.topic.replication.traffic import subscribe
 from tests.support.waiting import eventually
 
 

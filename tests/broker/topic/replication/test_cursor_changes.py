@@ -3,7 +3,7 @@
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.state.replication_records import SubscriptionShared
 from tests.broker.topic.replication.clusters import clusters
-from tests.broker.topic.replication.test_subscriptions import subscribe
+from tests.broker.topic.replication.traffic import subscribe
 
 
 async def test_a_subscription_that_returns_after_an_unlisted_deletion_is_sent():

@@ -8,12 +8,8 @@ from magnetar import InitialPosition
 from metadata.levels import REPLICATION
 from tests.broker.topic.replication.backups import Restorable, introduce, settle, two_sites
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS
+from tests.broker.topic.replication.traffic import publish_delayed
 from tests.support.waiting import eventually
-
-
-async def publish_delayed(site, text: str) -> None:
-    async with await site.client.create_producer(TOPIC) as producer:
-        await producer.send(text.encode(), deliver_after=600)
 
 
 async def make_due(site) -> None:

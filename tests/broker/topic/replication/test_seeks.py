@@ -4,14 +4,8 @@ import pytest
 
 from magnetar import InitialPosition
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
-from tests.broker.topic.replication.test_subscriptions import receive, subscribe
+from tests.broker.topic.replication.traffic import consume, subscribe
 from tests.support.waiting import eventually
-
-
-async def consume(cluster, count, leave=""):
-    async with await subscribe(cluster) as consumer:
-        messages = await receive(consumer, count)
-        await consumer.acknowledge_many(one for text, one in messages.items() if text not in leave)
 
 
 @pytest.mark.extended

@@ -12,10 +12,11 @@ import pytest
 
 from broker.protocols.http.topic_metrics import TopicSnapshot
 from broker.topic.meters import Meters
-from magnetar import Consumer, ConsumerType, DeadLetterPolicy, InitialPosition, Message
+from magnetar import DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin.topic_report import report
 from magnetar.errors import TopicNotFound
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, Cluster, clusters
+from tests.broker.topic.replication.traffic import receive, subscribe
 from tests.support.waiting import eventually
 
 
@@ -23,21 +24,6 @@ def metrics_of(topic) -> dict:
     snapshot = TopicSnapshot()
     list(snapshot.add_loaded([topic], 10))
     return snapshot.values
-
-
-async def subscribe(cluster: Cluster, **options: Any) -> Consumer:
-    return await cluster.client.subscribe(
-        TOPIC,
-        "s",
-        consumer_type=ConsumerType.Shared,
-        replicate_subscription_state_enabled=True,
-        **options,
-    )
-
-
-async def receive(consumer: Consumer, count: int) -> dict[str, Message]:
-    messages = [await consumer.receive(WAIT_MS) for _ in range(count)]
-    return {message.data.decode(): message for message in messages}
 
 
 async def test_holes_and_delivery_counts_cross_both_ways_also_in_cut_batches() -> None:

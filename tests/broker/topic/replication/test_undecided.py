@@ -15,7 +15,7 @@ from magnetar.runtime.clock import SystemClock
 from metadata.ledgers import LedgerRepository
 from tests.broker.topic.replication.backups import settle, two_sites
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC
-from tests.broker.topic.replication.test_restores import publish_delayed
+from tests.broker.topic.replication.traffic import publish_delayed
 from tests.support.waiting import eventually
 
 

@@ -19,8 +19,7 @@ from metadata.levels import LEVEL
 from serverlib.runtime.tls import TlsSettings
 from tests.broker.peers.sites import sites
 from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
-from tests.broker.topic.replication.test_seeks import consume
-from tests.broker.topic.replication.test_subscriptions import subscribe
+from tests.broker.topic.replication.traffic import consume, subscribe
 from tests.support.waiting import eventually
 
 NAMESPACE = "public/default"

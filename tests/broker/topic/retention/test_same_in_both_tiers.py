@@ -10,7 +10,7 @@ from ledger.managed_log import ManagedLog
 from ledger.position import BEFORE_FIRST
 from magnetar import ConsumerType, InitialPosition, MessageId
 from tests.broker.offloading import OFFLOAD_LIMITS, filled, moved_to_store, with_store
-from tests.broker.protocols.pulsar import test_chunks as chunks
+from tests.broker.protocols.pulsar import chunking as chunks
 from tests.broker.topic.compaction.compacted import rest_of
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
 from tests.broker.world import NO_POLICIES, world

@@ -16,25 +16,16 @@ from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
+from tests.broker.topic.subscriptions.expiring import MINUTE, maintained
 from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
 from tests.support.waiting import eventually
 
 EARLIEST = InitialPosition.EARLIEST
-MINUTE = TopicPolicies(message_ttl_ms=60_000)
 SMALL_TURNS = BrokerLimits(read_ahead_entries=3)
 
 
 async def subscription_of(node: Node, name: str = "s") -> Subscription:
     return (await node.topic()).state.subscriptions[name]
-
-
-async def maintained(node: Node) -> None:
-    """Long enough for a backlog that does not move to be looked at."""
-    topic = await node.topic()
-    for _ in range(2):
-        await topic.maintain()
-    for one in topic.state.subscriptions.values():
-        await one.flushed()
 
 
 async def publish_at(node: Node, publisher: Publisher, second: int, *payloads: bytes) -> None:

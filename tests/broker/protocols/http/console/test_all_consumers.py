@@ -9,19 +9,17 @@ from functools import partial
 
 import aiohttp
 import confluent_kafka as kafka
-import pika
 import pytest
-from paho.mqtt import client as paho
 
 from broker.settings import ExchangeLimits
 from magnetar.cli.admin.topic_report import report
 from magnetar.cli.messaging.trace import _show
+from tests.broker.protocols.http.console.protocol_clients import SECRET, Device, on_channel
 from tests.broker.protocols.http.console.world import World, in_process, namespace_of
 from tests.broker.protocols.http.rest.world import token_of
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
-SECRET = f"token:{token_of('root')}"
 
 
 def member_of(world: World, namespace: str, group: str) -> kafka.Consumer:
@@ -43,53 +41,9 @@ def commit(world: World, namespace: str, topic: str, offsets: dict[str, int]) ->
             consumer.commit(offsets=[kafka.TopicPartition(topic, 0, offset)], asynchronous=False)
 
 
-class Device:
-    """An MQTT client with a persistent session, which acknowledges only if asked to."""
-
-    def __init__(self, world: World, namespace: str, name: str, acknowledges: bool = True) -> None:
-        self.client = paho.Client(
-            paho.CallbackAPIVersion.VERSION2, name, clean_session=False, manual_ack=not acknowledges
-        )
-        self.events: list[object] = []
-        for event in ("connect", "subscribe", "publish", "message"):
-            setattr(self.client, f"on_{event}", lambda *given: self.events.append(given))
-        self.client.username_pw_set(f"{namespace}/mqtt/root", SECRET)
-        address = world.nodes[0].mqtt_address
-        self.client.connect_async(address.host, address.port)
-
-    async def __aenter__(self) -> Device:
-        await self.confirmed(self.client.loop_start)
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.client.disconnect()
-        await asyncio.to_thread(self.client.loop_stop)
-        self.client._reset_sockets()
-
-    async def confirmed(self, request, *arguments) -> None:
-        before = len(self.events)
-        request(*arguments)
-
-        async def is_confirmed() -> bool:
-            return len(self.events) > before
-
-        await eventually(is_confirmed, True)
-
-
 async def offline_session(world: World, namespace: str, name: str, filter: str, qos=1) -> None:
     async with Device(world, namespace, name) as device:
         await device.confirmed(device.client.subscribe, filter, qos)
-
-
-def on_channel(world: World, namespace: str, work) -> None:
-    address = world.nodes[1].amqp_address
-    credentials = pika.PlainCredentials("root", SECRET)
-    parameters = pika.ConnectionParameters(address.host, address.port, namespace, credentials)
-    with pika.BlockingConnection(parameters) as connection:
-        channel = connection.channel()
-        channel.confirm_delivery()
-        work(channel)
-        channel.basic_qos()  # waits for the acknowledgements before it
 
 
 async def states(world: World, topic: str, message_id) -> dict[tuple[str, str], str]:

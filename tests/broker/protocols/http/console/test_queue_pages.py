@@ -7,10 +7,9 @@ import pytest
 from broker.protocols.http.console.page import url
 from broker.service.administration.queues.local import FiguresReport, LocalQueues
 from magnetar.admin.exchange_values import BindingInfo
-from tests.broker.protocols.amqp.threaded import pika_channel
+from tests.broker.protocols.http.console.protocol_clients import channel_of
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
-from tests.broker.protocols.http.rest.world import token_of
 from tests.programs import needs
 from tests.support.waiting import eventually
 
@@ -19,11 +18,6 @@ browser = needs("chromedriver")
 DIALOG = "//dialog[@open]"
 HOSTILE = " <b>a&b</b>/?#%\u202e"
 MARKUP = "return document.querySelectorAll('main b:not(.findings *, .banner *), main i').length"
-
-
-def channel_of(world: World, namespace: str):
-    role = namespace.partition("/")[0]
-    return pika_channel(world.nodes[1].amqp_address, namespace, role, token_of(role))
 
 
 async def choose(user: User, name: str, text: str) -> None:

@@ -15,9 +15,9 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from broker.protocols.http.console.page import url
 from magnetar.errors import InvalidArgument, ResourceNotFound
-from tests.broker.protocols.http.console.test_group_pages import commit, orders, settings
-from tests.broker.protocols.http.console.test_queue_pages import channel_of
-from tests.broker.protocols.http.console.test_transaction_pages import command
+from tests.broker.protocols.http.console.kafka_groups import commit, orders, settings
+from tests.broker.protocols.http.console.protocol_clients import channel_of
+from tests.broker.protocols.http.console.transacting import command
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of

@@ -18,7 +18,7 @@ from magnetar.admin.pages import PageRequest
 from magnetar.errors import IncompatibleSchema, ResourceNotFound, Unauthorized
 from magnetar.schema import ProtobufNativeSchema
 from magnetar.schema_info import SchemaInfo
-from tests.broker.protocols.http.console.test_transaction_pages import (
+from tests.broker.protocols.http.console.transacting import (
     DIALOG,
     client_of,
     command,

@@ -10,7 +10,7 @@ import pytest
 
 from magnetar import ConsumerType
 from magnetar.mqtt_filters import filter_grant_topic
-from tests.broker.protocols.http.console.test_all_consumers import Device, on_channel
+from tests.broker.protocols.http.console.protocol_clients import Device, on_channel
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of

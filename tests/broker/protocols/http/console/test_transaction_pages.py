@@ -10,14 +10,12 @@ from pathlib import Path
 import aiohttp
 import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
-from typer.testing import CliRunner, Result
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.cluster.leaders import Leaders
 from broker.protocols.rpc.administration.transaction_calls import TransactionCalls
-from magnetar import AuthenticationToken, Client, ConsumerType
+from magnetar import Client, ConsumerType
 from magnetar.admin.pages import PageRequest
-from magnetar.cli.app import app
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -27,34 +25,25 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import SystemClock
+from tests.broker.protocols.http.console.transacting import (
+    DIALOG,
+    client_of,
+    command,
+    kafka_login,
+    loaded,
+)
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import Rest, token_of
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.protocols.pulsar import raw as pulsar
-from tests.broker.protocols.pulsar.test_transactions import Transaction as PulsarTransaction
+from tests.broker.protocols.pulsar.transacting import Transaction as PulsarTransaction
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.programs import needs
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
 HOSTILE = "<b>nightly</b> & co"
-DIALOG = "//dialog[@open]"
-
-
-def client_of(world: World, role: str) -> Client:
-    token = AuthenticationToken(token_of(role))
-    return Client(f"magnetar://{world.nodes[1].address}", authentication=token)
-
-
-def kafka_login(world: World, topic: str) -> dict[str, object]:
-    return {
-        "bootstrap.servers": str(world.nodes[0].kafka_address),
-        "security.protocol": "SASL_PLAINTEXT",
-        "sasl.mechanism": "PLAIN",
-        "sasl.username": f"{namespace_of(topic)}/{tenant_of(topic)}",
-        "sasl.password": f"token:{token_of(tenant_of(topic))}",
-    }
 
 
 async def kafka_transaction(world: World, topic: str, group: str = "") -> Producer:
@@ -90,22 +79,11 @@ async def listed(client: Client, **filters):
     return (await client.admin.transactions.list(**filters)).transactions
 
 
-async def command(world: World, role: str, folder: Path, *words: str) -> Result:
-    (folder / "token").write_text(token_of(role))
-    url = f"magnetar://{world.nodes[0].address}"
-    arguments = ["--token-file", str(folder / "token"), *words, "--url", url]
-    return await asyncio.to_thread(CliRunner().invoke, app, arguments)
-
-
 @pytest.fixture
 def pass_time(monkeypatch):
     """Returns a function that sets the brokers' wall clocks two minutes ahead."""
     wall_ms = SystemClock.wall_ms
     return lambda: monkeypatch.setattr(SystemClock, "wall_ms", lambda x: wall_ms(x) + 120_000)
-
-
-def loaded(world: World) -> set[str]:
-    return {one.name for node in world.nodes for one in node.broker.registry.all()}
 
 
 @needs("chromedriver")

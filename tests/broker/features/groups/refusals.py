@@ -1,0 +1,13 @@
+"""The reason for which a group refuses a request."""
+
+from __future__ import annotations
+
+from broker.features.groups.api import GroupError, Problem
+
+
+def refusal(call, *arguments, **options) -> Problem | None:
+    try:
+        call(*arguments, **options)
+    except GroupError as error:
+        return error.problem
+    return None

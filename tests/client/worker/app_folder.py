@@ -1,0 +1,57 @@
+"""A folder with an app that `magnetar worker` runs."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.waiting import WaitTimeout, eventually_blocking
+
+LIMIT_S = 90
+
+
+class Folder:
+    def __init__(self, path: Path, program: str, url: str, topic: str):
+        self.path = path
+        (path / "jobs.py").write_text(program)
+        (path / "events").touch()
+        self._environment = {**os.environ, "MAGNETAR_SERVICE_URL": url, "TOPIC": topic}
+
+    @contextmanager
+    def worker(self, *options, target="jobs:app"):
+        command = [sys.executable, "-m", "magnetar", "worker", target, *options]
+        with (
+            (self.path / "log").open("w") as log,
+            subprocess.Popen(command, cwd=self.path, env=self._environment, stderr=log) as process,
+        ):
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    @property
+    def log(self):
+        return (self.path / "log").read_text()
+
+    def events(self, kind):
+        lines = map(str.split, (self.path / "events").read_text().splitlines())
+        return [(line[1], int(line[2])) for line in lines if len(line) == 3 and line[0] == kind]
+
+    def pids(self, hook):
+        return [pid for name, pid in self.events("hook") if name == hook]
+
+    def until(self, condition):
+        try:
+            return eventually_blocking(condition, timeout_s=LIMIT_S)
+        except WaitTimeout as timeout:
+            timeout.add_note(self.log)
+            raise
+
+
+def fill(client, topic, count):
+    with client.create_producer(topic) as producer:
+        for number in range(count):
+            producer.send_async(b"%d" % number, partition_key=str(number % 20))
