@@ -1,6 +1,7 @@
 """One topic on the broker that owns it. It knows no protocol and no feature.
 
 - `topic`: connects the log, the producers and the subscriptions.
+- `subscribing`: opens consumers, and creates and deletes subscriptions.
 - `feature`: the interface through which a feature plugs into a topic.
 - `context`: the objects that all topics of a broker share.
 - `factory`: creates `Topic` objects.

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import CompactionContext
+from broker.topic.dispatch.guard import DispatchGate
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext
 from broker.topic.publishing.publishing import TopicCounters
@@ -16,16 +16,6 @@ from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
 from magnetar.runtime.clock import Clock
-
-
-class DispatchGate(Protocol):
-    """Reports whether this broker can be sure that it still owns its topics.
-
-    While the broker is unsure, only shared subscriptions may dispatch messages.
-    """
-
-    @property
-    def open(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

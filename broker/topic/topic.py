@@ -10,12 +10,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from dataclasses import replace
-from functools import partial
 
 from broker.api.requests import (
-    InitialPosition,
-    Joining,
     MessagePosition,
     OnDeliveries,
     OnEnded,
@@ -27,14 +23,13 @@ from broker.topic.compaction.compactor import Compactor
 from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.throttle import topic_limit
 from broker.topic.feature import TopicFeatures
 from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.forwarding.topic_queues import TopicQueues
-from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.log.epoch_gate import EpochWait
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
@@ -59,46 +54,31 @@ from broker.topic.retention.skipped import SkippedMessages
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
-from broker.topic.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
-from broker.topic.state.subscription_name import SEPARATOR, group_of
+from broker.topic.state.subscription_name import SEPARATOR
+from broker.topic.subscribing import Subscribing
 from broker.topic.subscriptions import broadcast_groups
-from broker.topic.subscriptions.agreement import settings_of
-from broker.topic.subscriptions.start import (
-    is_later_topic,
-    kept_from,
-    missing_subscription,
-    start_of,
-    stored_messages,
-)
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from ledger.offload.waiting import limited_wait
-from magnetar.concurrency.shielded import shield, shielded
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
-    ConsumerBusy,
     CorruptRecord,
     EntryNotFound,
     EntryUnknown,
-    InvalidArgument,
     LedgerNotFound,
     MagnetarError,
     NotOwner,
     OperationTimeout,
-    ResourceExists,
     ResourceInUse,
-    SubscriptionNotFound,
     TopicMoved,
     TopicNotFound,
 )
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
-from magnetar.unread import NO_UNREAD
 from metadata.brokers import BrokerRegistration
-from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
@@ -131,7 +111,7 @@ class Topic:
         """
         self._limits = limits
         self._clock = clock
-        self._session_gate = context.gate
+        self.dispatch_guard = DispatchGuard(context.gate, self.wake_dispatch)
         self._site = context.site
         self._counters = counters
         self._on_closed = on_closed
@@ -144,7 +124,8 @@ class Topic:
         )
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
         self.features = TopicFeatures(self, context.features)
-        self.state = TopicState(log, self.features, context, self._restored_subscription, self.fail)
+        self.subscribing = Subscribing(self, limits, clock)
+        self.state = TopicState(log, self.features, context, self.subscribing.restored, self.fail)
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
         self.owed = OwedKeeper(self, context.compaction)
@@ -154,7 +135,7 @@ class Topic:
         self.retention = Retention(self, log, self.state, clock)
         self.quota = BacklogQuota(self, log, clock)
         self.backlogs = BacklogSummary(log, self.holds, self.compactor, self.owed.runs)
-        self._expiry_timer = ExpiryTimer(self, clock)
+        self.expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.schedule = Schedule(
             self,
@@ -179,13 +160,7 @@ class Topic:
         """Enforces the memory limits of a non-persistent topic. It is None for a persistent
         topic.
         """
-        self._temporary: list[Subscription] = []
-        self._served: dict[Subscription, None] = {}
-        """The subscriptions and readers that have consumers. They are woken after each append."""
         self._consumer_ids = 0
-        self._exclusive_held_back = False
-        self._held_back_end: asyncio.TimerHandle | None = None
-        self._opening: set[str] = set()
         self._notify_scheduled = False
         self._is_loaded = self._has_new_tenant_limits = False
         self.closing = False
@@ -219,7 +194,7 @@ class Topic:
         self.compactor.resume()
         if self.log.managed.record.offload_below:
             self.offloader.maintain()
-        self._expiry_timer.check_soon()
+        self.expiry_timer.check_soon()
         self._is_loaded = True
         self.state.snapshots.start()
         if self._has_new_tenant_limits:
@@ -236,10 +211,8 @@ class Topic:
         return bool(
             self.publishing.producers
             or self.publishing.opening
-            or self._opening
-            or self._temporary
+            or self.subscribing.in_use
             or self.log.pending_entries
-            or any(one.consumers for one in self.state.subscriptions.values())
             or self.schedule.count
             or self.compactor.is_running
             or self.owed.is_running
@@ -270,7 +243,7 @@ class Topic:
 
     def subscriptions(self) -> list[Subscription]:
         """Return all subscriptions, including those of readers."""
-        return [*self.state.subscriptions.values(), *self._temporary]
+        return [*self.state.subscriptions.values(), *self.subscribing.readers]
 
     def subscription_named(self, name: str, member: str = "") -> Subscription | None:
         """Return the subscription called `name`, or None if there is none.
@@ -352,7 +325,7 @@ class Topic:
         if not self._notify_scheduled:
             self._notify_scheduled = True
             asyncio.get_running_loop().call_soon(self.wake_dispatch)
-            self._expiry_timer.check_soon()
+            self.expiry_timer.check_soon()
             self.replication.messages_stored()
 
     async def expect_copy(self, producer_name: str) -> None:
@@ -395,264 +368,31 @@ class Topic:
         on_event: OnEvent = lambda _event: None,
     ) -> ConsumerSession:
         """Open a consumer or a reader. Raises ConsumerBusy or InvalidArgument if it is refused."""
-        self.refuse_if_closing()
-        self.subscribe_rate.admit(request, self._clock.monotonic_s())
-        if request.joining is Joining.RECONNECTING and (self.memory or not request.durable):
-            request = replace(request, joining=Joining.MOVED)
-        marker = f"consumer of {request.subscription}"
-        self._opening.add(marker)
-        skipped = request.skipped_messages
-        try:
-            if request.subscription:
-                if not self.state.subscriptions.shown(request.subscription):
-                    self.check_consumer_limit()  # a refused consumer must create no subscription
-                    if (
-                        request.start is None
-                        and start_of(request, self.log.managed.record.created_ms)
-                        is InitialPosition.LATEST
-                    ):
-                        skipped = await stored_messages(self.log)
-                subscription = await self._subscription(request)
-            else:
-                subscription = await self._reader(request)
-            try:
-                session = await subscription.attach(
-                    request, deliver, ended, backlog_bytes, on_event
-                )
-            except (ConsumerBusy, InvalidArgument):
-                if not subscription.consumers:
-                    self.subscription_idle(subscription)
-                raise
-            if subscription.consumers:  # the consumer may have left already
-                self._served[subscription] = None
-        finally:
-            self._opening.discard(marker)
-        if self.closing:
-            session.close()
-            self.refuse_if_closing()
-        session.skipped_messages = skipped
-        if subscription.is_new and is_later_topic(request, self.log.managed.record.created_ms):
-            session.missed_messages = self.log.messages_between(0, subscription.start)
-        session.unread, subscription.unread = subscription.unread, NO_UNREAD
-        subscription.is_new = False
-        return session
+        return await self.subscribing.open_consumer(
+            request, deliver, ended, backlog_bytes, on_event
+        )
 
     def check_consumer_limit(self) -> None:
         """Raise ConsumerBusy if the topic has as many consumers as its policy allows."""
-        limit = self.policies.max_consumers_per_topic
-        of_features = sum(one.consumers for one in self.features)
-        if 0 < limit <= of_features + sum(len(one.consumers) for one in self._served):
-            raise ConsumerBusy(
-                f"consumer limit of {self._name} reached ({limit:,}; policy"
-                " max_consumers_per_topic); close a consumer or reader, or raise the limit"
-            )
-
-    async def create_subscription(self, request: OpenConsumer) -> None:
-        """Create a durable subscription. Raises ResourceExists or InvalidArgument."""
-        self.refuse_if_closing()
-        if self.state.subscriptions.shown(request.subscription):
-            raise ResourceExists(
-                f"{self._name} already has a subscription {request.subscription!r}"
-            )
-        await self._subscription(request)
-
-    async def _subscription(self, request: OpenConsumer) -> Subscription:
-        request = broadcast_groups.with_internal_name(request, self.state.subscriptions)
-        name, settings = request.subscription, settings_of(request, self._name)
-        floor = 0
-        if name not in self.state.subscriptions:
-            self._refuse_if_deleted(request)
-            self.check_subscription_limit()
-            await self.skipped.find_first()
-            floor = await self._first_ordinal(request)
-            if request.start_ordinal is not None:
-                floor = min(request.start_ordinal, self.log.end_ordinal)
-            if name not in self.state.subscriptions:
-                self.check_subscription_limit()
-        found = await self.obtain_subscription(
-            name, request.kind, floor, settings, durable=request.durable
-        )
-        self.replication.subscribed(found, requested=request.replicated)
-        self._expiry_timer.check_soon()
-        return found
-
-    async def _first_ordinal(self, request: OpenConsumer) -> int:
-        initial = start_of(request, self.log.managed.record.created_ms)
-        if request.start is None and not request.read_compacted:
-            return await kept_from(self.log, initial, request.start_time_ms)
-        log = CompactedLog(self.log) if request.read_compacted else self.log
-        _, floor = await log.locate(
-            request.start, initial, request.start_time_ms, inclusive=request.start_inclusive
-        )
-        return floor
-
-    def _refuse_if_deleted(self, request: OpenConsumer) -> None:
-        """Raise an error if the consumer expects a subscription that has been deleted.
-
-        A reconnecting consumer is normally refused. It may create the subscription again in two
-        cases:
-
-        - It subscribes by pattern, so the whole topic may have been deleted and created again.
-        - It has connected only to other partitions so far. Brokers of release 0.2 allow this.
-        """
-        if request.joining is Joining.AGREED:
-            raise ConnectionFailed(
-                f"cannot subscribe to {self._name}: the subscription was just deleted; try again"
-            )
-        had_it = request.return_token or not request.whole_topic
-        if request.joining is Joining.RECONNECTING and had_it and not request.must_exist:
-            raise missing_subscription(self._name, group_of(request.subscription))
-
-    def check_subscription_limit(self) -> None:
-        """Raise InvalidArgument if the topic has as many subscriptions as it may have."""
-        if len(self.state.subscriptions) >= self._limits.subscriptions_per_topic:
-            raise InvalidArgument(
-                f"subscription limit of {self._name} reached"
-                f" ({self._limits.subscriptions_per_topic:,} per topic;"
-                " setting subscriptions_per_topic)"
-            )
-        limit = self.policies.max_subscriptions_per_topic
-        if 0 < limit <= len(self.state.subscriptions):
-            raise InvalidArgument(
-                f"subscription limit of {self._name} reached ({limit:,}; policy"
-                " max_subscriptions_per_topic); delete a subscription or raise the limit"
-            )
-
-    async def obtain_subscription(
-        self,
-        name: str,
-        kind: SubscriptionKind,
-        floor: int,
-        settings: SubscriptionSettings,
-        *,
-        durable: bool = True,
-        created_ms: int = 0,
-    ) -> Subscription:
-        """Return the named subscription, creating it if necessary, and wait until it is stored.
-
-        The other arguments apply only to a new subscription. `floor` is the ordinal (message
-        number) at which it starts. `created_ms` is its creation time, or 0 for now.
-        """
-        found = self.state.subscriptions.get(name)
-        if found is None:
-            unread = self.skipped.subscribing(name, floor) if durable else NO_UNREAD
-            found = self.state.subscriptions[name] = self._make(name, kind, floor, durable=durable)
-            found.unread = unread
-            found.created_ms = created_ms or found.created_ms
-            found.is_new = True
-            created = SubscriptionCreated(name, kind, floor, found.created_ms)
-            records = [created, *found.set_settings(settings)]
-            if durable:
-                found.created = asyncio.ensure_future(self._write(*records))
-        if found.created is not None:
-            await shield(found.created)  # concurrent callers wait for the same write
-        return found
+        self.subscribing.check_consumer_limit()
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
-        """Create the local copy of a subscription that is replicated from another cluster.
-
-        It starts at the ordinal (message number) `floor`. This method does not wait until the
-        subscription is stored.
-        """
-        self.skipped.subscribing(name, floor)
-        record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
-        added = self.state.subscriptions[name] = self._restored_subscription(record)
-        self.state.write(record, lambda _error: None)
-        return added
-
-    async def _reader(self, request: OpenConsumer) -> Subscription:
-        log = CompactedLog(self.log) if request.read_compacted else self.log
-        _, floor = await log.locate(
-            request.start, request.initial_position, 0, inclusive=request.start_inclusive
-        )
-        reader = self._make("", request.kind, floor, durable=False)
-        self._temporary.append(reader)
-        return reader
-
-    def _make(
-        self, name: str, kind: SubscriptionKind, floor: int, *, durable: bool
-    ) -> Subscription:
-        return Subscription(
-            self,
-            self.log,
-            name,
-            kind,
-            durable,
-            floor,
-            self._clock.wall_ms(),
-            self._limits,
-            self._clock,
-        )
-
-    def _restored_subscription(self, record: SubscriptionCreated) -> Subscription:
-        return Subscription(
-            self,
-            self.log,
-            record.name,
-            record.kind,
-            True,
-            record.floor,
-            record.created_ms,
-            self._limits,
-            self._clock,
-        )
+        """Create the local copy of a subscription that is replicated from another cluster."""
+        return self.subscribing.add_replicated(name, kind, floor)
 
     async def delete_subscription(self, name: str) -> None:
-        """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound.
-
-        Cancelling the caller does not stop a deletion that has begun.
-        """
-        found = self.state.subscriptions.get(name)
-        if found is None:
-            members = self.state.subscriptions.members_of(name)
-            if not members:
-                raise SubscriptionNotFound(f"{self._name} has no subscription {name!r}")
-            await asyncio.gather(*map(self.delete_subscription, members))
-            return
-        found.deleted = True
-        self.replication.subscriptions.deleting(name)
-        if found.durable:
-            await shielded(self._delete(found))
-        else:
-            self._forget(found)
-
-    async def _delete(self, subscription: Subscription) -> None:
-        if subscription.delete_record is not None:
-            try:
-                await subscription.delete_record()  # otherwise a new partition would recreate it
-            except MagnetarError as error:
-                self.fail(error)
-                raise
-        subscription.is_deletion_appended = True
-        await self._write(SubscriptionDeleted(subscription.name))
-        self._forget(subscription)
-
-    def _forget(self, subscription: Subscription) -> None:
-        if self.state.subscriptions.get(subscription.name) is subscription:
-            del self.state.subscriptions[subscription.name]
-            self.forward_queues.forget(subscription.name)
-            for feature in self.features:
-                feature.subscription_deleted(subscription)
-            self.quota.check_soon()
-        self._served.pop(subscription, None)
-        subscription.forgotten()
+        """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound."""
+        await self.subscribing.delete(name)
 
     def subscription_idle(self, subscription: Subscription) -> None:
         """Handle a subscription that has lost its last consumer. A non-durable subscription is
         removed.
         """
         self.touch()
-        self._expiry_timer.check_soon()
+        self.expiry_timer.check_soon()
         for feature in self.features:
             feature.wake()
-        self._served.pop(subscription, None)
-        if not subscription.durable:
-            subscription.close()
-            if subscription in self._temporary:
-                self._temporary.remove(subscription)
-            if self.state.subscriptions.get(subscription.name) is subscription:
-                del self.state.subscriptions[subscription.name]
-                self.forward_queues.forget(subscription.name)
+        self.subscribing.release(subscription)
 
     def durable_subscriptions(self) -> Iterator[Subscription]:
         """Return the durable subscriptions, which keep their backlog from being deleted."""
@@ -688,7 +428,7 @@ class Topic:
 
     def rewound(self, subscription: Subscription, floor: int) -> None:
         self.replication.subscriptions.rewound(subscription.name, floor)
-        self._expiry_timer.check_soon()
+        self.expiry_timer.check_soon()
 
     def dropping(self, subscription: Subscription, below: int) -> None:
         self.replication.subscriptions.dropping(subscription.name, below)
@@ -714,44 +454,12 @@ class Topic:
     def wake_dispatch(self) -> None:
         """Wake the dispatcher of every subscription that has consumers."""
         self._notify_scheduled = False
-        for subscription in self._served:
+        for subscription in self.subscribing.served:
             subscription.dispatcher.schedule()
         for feature in self.features:
             feature.wake()
         if self.fetcher is not None:
             self.fetcher.wake()
-
-    # --- ownership
-
-    def guarded_dispatch_blocked(self) -> Block | None:
-        """Return why dispatch is paused for subscriptions that two brokers must not serve at once.
-
-        They are paused while another broker might also be delivering this topic's messages. Return
-        None if they are not paused.
-        """
-        if self._exclusive_held_back:
-            return Block.HELD_BACK
-        return None if self._session_gate.open else Block.SESSION_SUSPENDED
-
-    def hold_back_exclusive(self, seconds: float) -> None:
-        """Pause the subscriptions that must not be served by two brokers at once.
-
-        The topic's previous owner may not know yet that it was replaced. The pause lasts for
-        `seconds`, or until `resume_exclusive` is called.
-        """
-        self._exclusive_held_back = True
-        self._held_back_end = asyncio.get_running_loop().call_later(seconds, self.resume_exclusive)
-
-    def resume_exclusive(self) -> None:
-        """End the pause that `hold_back_exclusive` began, because the previous owner has
-        stopped.
-        """
-        if self._held_back_end is not None:
-            self._held_back_end.cancel()
-            self._held_back_end = None
-        if self._exclusive_held_back:
-            self._exclusive_held_back = False
-            self.wake_dispatch()
 
     # --- state
 
@@ -765,11 +473,6 @@ class Topic:
         """The reason why writes to the state ledger are blocked, or None."""
         return self.log.managed.state.blocked_reason
 
-    async def _write(self, *records: StateRecord) -> None:
-        for record in records[:-1]:
-            self.state.write(record, lambda _error: None)  # a failure also fails the last one
-        await done(partial(self.state.write, records[-1]))
-
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new message size limit when they reconnect."""
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
@@ -782,7 +485,7 @@ class Topic:
         for subscription in self.subscriptions():
             subscription.policies_changed()
         self.quota.check_soon()
-        self._expiry_timer.check_soon()
+        self.expiry_timer.check_soon()
         self.log.managed.policy = log_policy
 
     def tenant_limits_changed(self) -> None:
@@ -815,7 +518,7 @@ class Topic:
         self.skipped.maintain()
         with limited_wait():
             await self._expire_backlogs()
-        self._expiry_timer.check_soon()
+        self.expiry_timer.check_soon()
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.maintain()
@@ -940,13 +643,7 @@ class Topic:
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
         self.state.snapshots.stop()
-        self._expiry_timer.close()
-        self.forward_queues.close()
-        self.replication.close()
-        self.compactor.close()
-        self.owed.close()
-        self.offloader.close()
-        self.schedule.stop()
+        self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
             async with asyncio.timeout(self._limits.drain_timeout_s):
@@ -971,21 +668,23 @@ class Topic:
             if not self.closed:
                 self._end_sessions(reason)
 
+    def _stop_background_work(self) -> None:
+        self.expiry_timer.close()
+        self.forward_queues.close()
+        self.replication.close()
+        self.compactor.close()
+        self.owed.close()
+        self.offloader.close()
+        self.schedule.stop()
+
     def _end_sessions(self, error: MagnetarError) -> None:
         self.closing = self.closed = True
         self.state.snapshots.stop()
         self._tenant_quotas.leave(TopicName.parse(self._name), self)
         self.quota.close()
-        self._expiry_timer.close()
-        self.forward_queues.close()
-        self.replication.close()
+        self._stop_background_work()
         self.pulls.close()
-        self.compactor.close()
-        self.owed.close()
-        self.offloader.close()
-        if self._held_back_end is not None:
-            self._held_back_end.cancel()
-        self.schedule.stop()
+        self.dispatch_guard.close()
         if self.memory is not None:
             self.memory.ended()
         for feature in self.features:

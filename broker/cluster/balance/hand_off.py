@@ -75,7 +75,7 @@ class HandOffs:
 
     async def _move(self, topic: Topic, target: BrokerRegistration) -> None:
         topic.refuse_if_closing()
-        if topic.guarded_dispatch_blocked():  # the target would not know that it has to wait (I17)
+        if topic.dispatch_guard.blocked():  # the target would not know that it has to wait (I17)
             raise ResourceInUse(
                 f"cannot move {topic.name} yet: its previous owner may still be serving it; try"
                 " again"

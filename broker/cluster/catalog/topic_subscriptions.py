@@ -121,7 +121,7 @@ class TopicSubscriptions:
         created_ms = record.created_ms if floor is None else 0
         if floor is None:
             floor = await kept_from(topic.log, InitialPosition.EARLIEST)
-        subscription = await topic.obtain_subscription(
+        subscription = await topic.subscribing.obtain(
             record.name,
             SubscriptionKind(record.type),
             floor,

@@ -80,7 +80,7 @@ class TakeoverWatch:
         They resume when the topic's former owner is gone, or after one session timeout.
         """
         self._former_owners[topic.name] = former
-        topic.hold_back_exclusive(self._store.session_timeout_s)
+        topic.dispatch_guard.hold_back(self._store.session_timeout_s)
 
     def brokers_changed(self) -> None:
         """Resume the paused subscriptions of each topic whose former owner is no longer
@@ -91,7 +91,7 @@ class TakeoverWatch:
             if alive is None or alive.incarnation != former.incarnation:
                 self._former_owners.pop(name, None)
                 if (topic := self._registry.get(name)) is not None:
-                    topic.resume_exclusive()
+                    topic.dispatch_guard.resume()
 
     def forget(self, name: str) -> None:
         """Stop tracking a topic."""

@@ -103,7 +103,7 @@ class Queues(TopicFeature):
         if self.own is None or self.own.queue.generation < wanted.generation:
             existing = topic.state.subscriptions.get(SUBSCRIPTION)
             if existing is None:
-                topic.check_subscription_limit()
+                topic.subscribing.check_subscription_limit()
             elif (
                 existing.settings != SubscriptionSettings()
                 or not existing.durable
@@ -119,7 +119,7 @@ class Queues(TopicFeature):
                 topic.write_state(store.own, lambda _error: None)
             unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
             floor = max(unread[0].ordinal, first_stored) if unread else topic.log.end_ordinal
-            subscription = await topic.obtain_subscription(
+            subscription = await topic.subscribing.obtain(
                 SUBSCRIPTION, SubscriptionKind.SHARED, floor, SubscriptionSettings()
             )
             topic.refuse_if_closing()

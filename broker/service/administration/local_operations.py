@@ -166,7 +166,7 @@ async def _prepare_subscribing(topic: Topic, proposal: Proposal) -> Prepared:
     if found is not None and found.durable and not found.deleted:
         return Prepared({"": found.cursor.floor}, (_shown(topic, found, proposal),))
     broadcast_groups.check_free(proposal.subscription, topic.state.subscriptions)
-    topic.check_subscription_limit()
+    topic.subscribing.check_subscription_limit()
     floor = await kept_from(topic.log, proposal.initial, proposal.time_ms)
     at_end = proposal.initial is InitialPosition.LATEST and not proposal.time_ms
     return Prepared({"": floor}, skipped_messages=await stored_messages(topic.log) if at_end else 0)

@@ -123,7 +123,7 @@ class LocalSubscriptions:
         place = place_of(start, TopicName.parse(topic))
         if place.position is not None:
             check_ledger_of(found, place.position)
-        await found.create_subscription(
+        await found.subscribing.create(
             OpenConsumer(
                 topic,
                 subscription,

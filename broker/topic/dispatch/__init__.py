@@ -26,6 +26,7 @@ may be sent now.
 - `sticky_slots`: assigns keys to consumers by hash.
 - `expiry`: skips messages whose time to live has passed.
 - `throttle`: enforces the dispatch rate limits.
+- `guard`: pauses dispatch while another broker may be serving the topic.
 - `dead_letter_port`: the interface for sending messages to the dead-letter topic.
 - `subscription_stats`: statistics, and the reasons why delivery is blocked.
 - `masks`: helper functions for masks.

@@ -31,6 +31,7 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.expiry import Expiry
+from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.outcomes import ABORTED, Failure
 from broker.topic.dispatch.subscription_stats import Block
@@ -107,6 +108,7 @@ class SubscriptionHost(Protocol):
 
     policies: TopicPolicies
     dispatch_rates: tuple[RateQueue, ...]
+    dispatch_guard: DispatchGuard
     meters: Meters
 
     @property
@@ -125,12 +127,6 @@ class SubscriptionHost(Protocol):
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger. A failure closes the topic."""
-
-    def guarded_dispatch_blocked(self) -> Block | None:
-        """Return the reason to pause dispatch if another broker may still be serving the topic.
-
-        Return None if dispatch is safe.
-        """
 
     async def delete_subscription(self, name: str) -> None: ...
 
@@ -443,7 +439,7 @@ class Subscription:
         """
         limit = self.blocking_limit()
         if limit is None and self.name and self.dispatcher.mode.guarded:
-            return self._host.guarded_dispatch_blocked()
+            return self._host.dispatch_guard.blocked()
         return limit
 
     def blocking_limit(self) -> Block | None:

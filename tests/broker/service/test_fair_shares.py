@@ -114,7 +114,7 @@ async def test_one_tenants_temporary_queues_leave_memory_for_anothers():
             publisher = await Publisher.open(node, "", topic=name)
             topic = await node.topic(name)
             topic.memory.keeps_unacknowledged = True
-            await topic.create_subscription(OpenConsumer(name, "s"))
+            await topic.subscribing.create(OpenConsumer(name, "s"))
             stored[tenant] = 0
             while stored[tenant] < 200 and topic.has_memory_for(0):
                 stored[tenant] += 1

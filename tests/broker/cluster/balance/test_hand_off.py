@@ -176,7 +176,7 @@ async def test_a_topic_that_waits_for_a_silent_former_owner_does_not_move() -> N
     async with world() as made:
         old, _ = await pair(made)
         await Publisher.open(old)
-        (await old.topic()).hold_back_exclusive(600)
+        (await old.topic()).dispatch_guard.hold_back(600)
         with pytest.raises(ResourceInUse, match="may still be serving"):
             await old.broker.balancer.hand_off(TOPIC, "b2")
 

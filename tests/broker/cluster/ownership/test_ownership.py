@@ -112,7 +112,7 @@ async def test_an_owner_that_refuses_loses_its_topic_and_learns_of_it() -> None:
         found = await two.broker.lookup(SYSTEM, "orders", ONE)
 
         assert found.owner_address == TWO
-        assert (await two.topic()).guarded_dispatch_blocked() is None
+        assert (await two.topic()).dispatch_guard.blocked() is None
         await eventually(lambda: bool(publisher.ended))
         assert one.broker.registry.get(TOPIC) is None
         assert (await one.broker.lookup(SYSTEM, "orders")).owner_address == TWO

@@ -110,7 +110,7 @@ async def test_neither_waves_nor_dispatch_wait_after_the_session_of_the_owner_ha
     clock.step(0)
 
     await eventually(lambda: len(registry) == len(TOPICS))
-    assert not any(topic.guarded_dispatch_blocked() for topic in registry.all())
+    assert not any(topic.dispatch_guard.blocked() for topic in registry.all())
 
 
 async def test_a_successor_gets_its_topics_in_one_request(made):

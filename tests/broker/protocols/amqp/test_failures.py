@@ -16,7 +16,7 @@ from broker.features.queues.queue_session import QueueSession
 from broker.protocols.amqp.methods import Method
 from broker.settings import AmqpLimits, BrokerLimits, ExchangeLimits
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.topic import Topic
+from broker.topic.subscribing import Subscribing
 from magnetar import Client, ConsumerType
 from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
@@ -462,15 +462,15 @@ async def test_a_queue_whose_topic_was_replaced_by_a_partitioned_one_can_be_dele
 
 
 async def test_an_interrupted_declaration_still_owns_its_new_topic(cluster, raw, monkeypatch):
-    obtain = Topic.obtain_subscription
+    obtain = Subscribing.obtain
 
-    async def obtain_and_fail(topic, *arguments):
-        monkeypatch.setattr(Topic, "obtain_subscription", obtain)
-        found = await obtain(topic, *arguments)
-        topic.abandon()
+    async def obtain_and_fail(subscribing, *arguments):
+        monkeypatch.setattr(Subscribing, "obtain", obtain)
+        found = await obtain(subscribing, *arguments)
+        subscribing._topic.abandon()
         return found
 
-    monkeypatch.setattr(Topic, "obtain_subscription", obtain_and_fail)
+    monkeypatch.setattr(Subscribing, "obtain", obtain_and_fail)
     await raw.declare("r")
 
     await raw.delete("r")

@@ -154,8 +154,8 @@ async def test_during_an_upgrade_an_error_reports_how_far_the_call_came(monkeypa
         async def silent(*_: object) -> None:
             raise OperationTimeout("no answer")
 
-        create, topic.create_subscription = (  # type: ignore[method-assign]
-            topic.create_subscription,
+        create, topic.subscribing.create = (  # type: ignore[method-assign]
+            topic.subscribing.create,
             silent,
         )
 
@@ -163,7 +163,7 @@ async def test_during_an_upgrade_an_error_reports_how_far_the_call_came(monkeypa
             await admin.subscriptions.create(TOPIC, "s")
 
         assert await admin.subscriptions.list(PARTITIONS[0]) == ()
-        topic.create_subscription = create  # type: ignore[method-assign]
+        topic.subscribing.create = create  # type: ignore[method-assign]
         await admin.subscriptions.create(TOPIC, "s")  # what was missing
         assert await admin.subscriptions.list(PARTITIONS[0]) == ("s",)
         with pytest.raises(ResourceExists):

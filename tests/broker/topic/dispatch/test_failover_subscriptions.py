@@ -172,7 +172,7 @@ async def test_no_member_is_served_while_another_broker_may_serve_one() -> None:
         node = await made.broker()
         for kind in SubscriptionKind:
             topic = await node.topic()
-            topic.hold_back_exclusive(60)
+            topic.dispatch_guard.hold_back(60)
             one = await Subscriber.open(node, kind.name, kind=kind, consumer_name="m")
             await (await Publisher.open(node)).publish(b"x")
             await settle()
@@ -185,7 +185,7 @@ async def test_no_member_is_served_while_another_broker_may_serve_one() -> None:
                 reasons = [one.reason for one in snapshot_of(subscription).blocked]
                 assert Block.HELD_BACK in reasons
 
-            topic.resume_exclusive()
+            topic.dispatch_guard.resume()
 
             assert await one.receive(1) == [b"x"]
 

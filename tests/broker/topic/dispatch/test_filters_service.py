@@ -129,7 +129,7 @@ async def test_readers_go_on_behind_what_they_read() -> None:
         ]
         reader = await client.create_reader("orders", filter="n >= 5 AND n < 9")
         assert [(await reader.read_next(5_000)).data for _ in range(2)] == [b"5", b"6"]
-        for session in (await broker.node.topic())._temporary[0].consumers:
+        for session in (await broker.node.topic()).subscribing.readers[0].consumers:
             session.end(ConsumerBusy("the link is replaced"))
         assert [(await reader.read_next(5_000)).data for _ in range(2)] == [b"7", b"8"]
         with pytest.raises(NotSupported, match="filter"):

@@ -17,7 +17,7 @@ async def test_a_publish_wakes_only_subscriptions_with_consumers(
         node = await made.broker()
         topic = await node.topic()
         for number in range(20):
-            await topic.create_subscription(OpenConsumer(TOPIC, f"idle-{number}"))
+            await topic.subscribing.create(OpenConsumer(TOPIC, f"idle-{number}"))
         left = await Subscriber.open(node, "left")
         left.session.close()
         one = await Subscriber.open(node, "one")

@@ -1,0 +1,348 @@
+"""Opens the consumers of a topic, and creates and deletes its subscriptions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from broker.api.requests import (
+    InitialPosition,
+    Joining,
+    OnDeliveries,
+    OnEnded,
+    OnEvent,
+    OpenConsumer,
+    SubscriptionKind,
+)
+from broker.settings import BrokerLimits
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.log.compacted_log import CompactedLog
+from broker.topic.on_done import done
+from broker.topic.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
+from broker.topic.state.subscription_name import group_of
+from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.agreement import settings_of
+from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.start import (
+    is_later_topic,
+    kept_from,
+    missing_subscription,
+    start_of,
+    stored_messages,
+)
+from broker.topic.subscriptions.subscription import Subscription
+from magnetar.concurrency.shielded import shield, shielded
+from magnetar.errors import (
+    ConnectionFailed,
+    ConsumerBusy,
+    InvalidArgument,
+    MagnetarError,
+    ResourceExists,
+    SubscriptionNotFound,
+)
+from magnetar.runtime.clock import Clock
+from magnetar.unread import NO_UNREAD
+from metadata.subscriptions import SubscriptionSettings
+
+if TYPE_CHECKING:
+    from broker.topic.topic import Topic
+
+
+class Subscribing:
+    """Adds and removes the subscriptions and readers of one topic."""
+
+    def __init__(self, topic: Topic, limits: BrokerLimits, clock: Clock) -> None:
+        self._topic = topic
+        self._log = topic.log
+        self._limits = limits
+        self._clock = clock
+        self.readers: list[Subscription] = []
+        """The subscriptions without a name, one for each reader."""
+        self.served: dict[Subscription, None] = {}
+        """The subscriptions and readers that have consumers. They are woken after each append."""
+        self._opening: set[str] = set()
+
+    @property
+    def _by_name(self) -> Subscriptions[Subscription]:
+        return self._topic.state.subscriptions
+
+    @property
+    def in_use(self) -> bool:
+        """Whether a consumer or a reader is connected, or is being opened."""
+        if self._opening or self.readers:
+            return True
+        return any(subscription.consumers for subscription in self._by_name.values())
+
+    # --- consumers
+
+    async def open_consumer(
+        self,
+        request: OpenConsumer,
+        deliver: OnDeliveries,
+        ended: OnEnded,
+        backlog_bytes: Callable[[], int],
+        on_event: OnEvent,
+    ) -> ConsumerSession:
+        """Open a consumer or a reader. Raises ConsumerBusy or InvalidArgument if it is refused."""
+        self._topic.refuse_if_closing()
+        self._topic.subscribe_rate.admit(request, self._clock.monotonic_s())
+        if request.joining is Joining.RECONNECTING and (self._topic.memory or not request.durable):
+            request = replace(request, joining=Joining.MOVED)
+        marker = f"consumer of {request.subscription}"
+        self._opening.add(marker)
+        skipped = request.skipped_messages
+        try:
+            if request.subscription:
+                if not self._by_name.shown(request.subscription):
+                    self.check_consumer_limit()  # a refused consumer must create no subscription
+                    if (
+                        request.start is None
+                        and start_of(request, self._log.managed.record.created_ms)
+                        is InitialPosition.LATEST
+                    ):
+                        skipped = await stored_messages(self._log)
+                subscription = await self._subscription_for(request)
+            else:
+                subscription = await self._add_reader(request)
+            try:
+                session = await subscription.attach(
+                    request, deliver, ended, backlog_bytes, on_event
+                )
+            except (ConsumerBusy, InvalidArgument):
+                if not subscription.consumers:
+                    self._topic.subscription_idle(subscription)
+                raise
+            if subscription.consumers:  # the consumer may have left already
+                self.served[subscription] = None
+        finally:
+            self._opening.discard(marker)
+        if self._topic.closing:
+            session.close()
+            self._topic.refuse_if_closing()
+        session.skipped_messages = skipped
+        if subscription.is_new and is_later_topic(request, self._log.managed.record.created_ms):
+            session.missed_messages = self._log.messages_between(0, subscription.start)
+        session.unread, subscription.unread = subscription.unread, NO_UNREAD
+        subscription.is_new = False
+        return session
+
+    def check_consumer_limit(self) -> None:
+        """Raise ConsumerBusy if the topic has as many consumers as its policy allows."""
+        limit = self._topic.policies.max_consumers_per_topic
+        of_features = sum(one.consumers for one in self._topic.features)
+        if 0 < limit <= of_features + sum(len(one.consumers) for one in self.served):
+            raise ConsumerBusy(
+                f"consumer limit of {self._topic.name} reached ({limit:,}; policy"
+                " max_consumers_per_topic); close a consumer or reader, or raise the limit"
+            )
+
+    # --- creation
+
+    async def create(self, request: OpenConsumer) -> None:
+        """Create a durable subscription. Raises ResourceExists or InvalidArgument."""
+        self._topic.refuse_if_closing()
+        if self._by_name.shown(request.subscription):
+            raise ResourceExists(
+                f"{self._topic.name} already has a subscription {request.subscription!r}"
+            )
+        await self._subscription_for(request)
+
+    async def _subscription_for(self, request: OpenConsumer) -> Subscription:
+        request = broadcast_groups.with_internal_name(request, self._by_name)
+        name, settings = request.subscription, settings_of(request, self._topic.name)
+        floor = 0
+        if name not in self._by_name:
+            self._refuse_if_deleted(request)
+            self.check_subscription_limit()
+            await self._topic.skipped.find_first()
+            floor = await self._first_ordinal(request)
+            if request.start_ordinal is not None:
+                floor = min(request.start_ordinal, self._log.end_ordinal)
+            if name not in self._by_name:
+                self.check_subscription_limit()
+        found = await self.obtain(name, request.kind, floor, settings, durable=request.durable)
+        self._topic.replication.subscribed(found, requested=request.replicated)
+        self._topic.expiry_timer.check_soon()
+        return found
+
+    async def _first_ordinal(self, request: OpenConsumer) -> int:
+        initial = start_of(request, self._log.managed.record.created_ms)
+        if request.start is None and not request.read_compacted:
+            return await kept_from(self._log, initial, request.start_time_ms)
+        log = CompactedLog(self._log) if request.read_compacted else self._log
+        _, floor = await log.locate(
+            request.start, initial, request.start_time_ms, inclusive=request.start_inclusive
+        )
+        return floor
+
+    def _refuse_if_deleted(self, request: OpenConsumer) -> None:
+        """Raise an error if the consumer expects a subscription that has been deleted.
+
+        A reconnecting consumer is normally refused. It may create the subscription again in two
+        cases:
+
+        - It subscribes by pattern, so the whole topic may have been deleted and created again.
+        - It has connected only to other partitions so far. Brokers of release 0.2 allow this.
+        """
+        if request.joining is Joining.AGREED:
+            raise ConnectionFailed(
+                f"cannot subscribe to {self._topic.name}: the subscription was just deleted;"
+                " try again"
+            )
+        had_it = request.return_token or not request.whole_topic
+        if request.joining is Joining.RECONNECTING and had_it and not request.must_exist:
+            raise missing_subscription(self._topic.name, group_of(request.subscription))
+
+    def check_subscription_limit(self) -> None:
+        """Raise InvalidArgument if the topic has as many subscriptions as it may have."""
+        if len(self._by_name) >= self._limits.subscriptions_per_topic:
+            raise InvalidArgument(
+                f"subscription limit of {self._topic.name} reached"
+                f" ({self._limits.subscriptions_per_topic:,} per topic;"
+                " setting subscriptions_per_topic)"
+            )
+        limit = self._topic.policies.max_subscriptions_per_topic
+        if 0 < limit <= len(self._by_name):
+            raise InvalidArgument(
+                f"subscription limit of {self._topic.name} reached ({limit:,}; policy"
+                " max_subscriptions_per_topic); delete a subscription or raise the limit"
+            )
+
+    async def obtain(
+        self,
+        name: str,
+        kind: SubscriptionKind,
+        floor: int,
+        settings: SubscriptionSettings,
+        *,
+        durable: bool = True,
+        created_ms: int = 0,
+    ) -> Subscription:
+        """Return the named subscription, creating it if necessary, and wait until it is stored.
+
+        The other arguments apply only to a new subscription. `floor` is the ordinal (message
+        number) at which it starts. `created_ms` is its creation time, or 0 for now.
+        """
+        found = self._by_name.get(name)
+        if found is None:
+            unread = self._topic.skipped.subscribing(name, floor) if durable else NO_UNREAD
+            found = self._make(
+                name, kind, floor, durable=durable, created_ms=created_ms or self._clock.wall_ms()
+            )
+            self._by_name[name] = found
+            found.unread = unread
+            found.is_new = True
+            created = SubscriptionCreated(name, kind, floor, found.created_ms)
+            records = [created, *found.set_settings(settings)]
+            if durable:
+                found.created = asyncio.ensure_future(self._write(*records))
+        if found.created is not None:
+            await shield(found.created)  # concurrent callers wait for the same write
+        return found
+
+    def add_replicated(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
+        """Create the local copy of a subscription that is replicated from another cluster.
+
+        It starts at the ordinal (message number) `floor`. This method does not wait until the
+        subscription is stored.
+        """
+        self._topic.skipped.subscribing(name, floor)
+        record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
+        added = self._by_name[name] = self.restored(record)
+        self._topic.state.write(record, lambda _error: None)
+        return added
+
+    async def _add_reader(self, request: OpenConsumer) -> Subscription:
+        log = CompactedLog(self._log) if request.read_compacted else self._log
+        _, floor = await log.locate(
+            request.start, request.initial_position, 0, inclusive=request.start_inclusive
+        )
+        reader = self._make(
+            "", request.kind, floor, durable=False, created_ms=self._clock.wall_ms()
+        )
+        self.readers.append(reader)
+        return reader
+
+    def restored(self, record: SubscriptionCreated) -> Subscription:
+        """Return a subscription for a record of the state ledger, without registering it."""
+        return self._make(
+            record.name, record.kind, record.floor, durable=True, created_ms=record.created_ms
+        )
+
+    def _make(
+        self, name: str, kind: SubscriptionKind, floor: int, *, durable: bool, created_ms: int
+    ) -> Subscription:
+        return Subscription(
+            host=self._topic,
+            log=self._log,
+            name=name,
+            kind=kind,
+            durable=durable,
+            floor=floor,
+            created_ms=created_ms,
+            limits=self._limits,
+            clock=self._clock,
+        )
+
+    async def _write(self, *records: StateRecord) -> None:
+        for record in records[:-1]:
+            self._topic.state.write(
+                record, lambda _error: None
+            )  # a failure also fails the last one
+        await done(partial(self._topic.state.write, records[-1]))
+
+    # --- deletion
+
+    async def delete(self, name: str) -> None:
+        """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound.
+
+        Cancelling the caller does not stop a deletion that has begun.
+        """
+        found = self._by_name.get(name)
+        if found is None:
+            members = self._by_name.members_of(name)
+            if not members:
+                raise SubscriptionNotFound(f"{self._topic.name} has no subscription {name!r}")
+            await asyncio.gather(*map(self.delete, members))
+            return
+        found.deleted = True
+        self._topic.replication.subscriptions.deleting(name)
+        if found.durable:
+            await shielded(self._delete(found))
+        else:
+            self._forget(found)
+
+    async def _delete(self, subscription: Subscription) -> None:
+        if subscription.delete_record is not None:
+            try:
+                await subscription.delete_record()  # otherwise a new partition would recreate it
+            except MagnetarError as error:
+                self._topic.fail(error)
+                raise
+        subscription.is_deletion_appended = True
+        await self._write(SubscriptionDeleted(subscription.name))
+        self._forget(subscription)
+
+    def _forget(self, subscription: Subscription) -> None:
+        if self._by_name.get(subscription.name) is subscription:
+            del self._by_name[subscription.name]
+            self._topic.forward_queues.forget(subscription.name)
+            for feature in self._topic.features:
+                feature.subscription_deleted(subscription)
+            self._topic.quota.check_soon()
+        self.served.pop(subscription, None)
+        subscription.forgotten()
+
+    def release(self, subscription: Subscription) -> None:
+        """Stop waking a subscription that has no consumers, and remove it unless it is durable."""
+        self.served.pop(subscription, None)
+        if not subscription.durable:
+            subscription.close()
+            if subscription in self.readers:
+                self.readers.remove(subscription)
+            if self._by_name.get(subscription.name) is subscription:
+                del self._by_name[subscription.name]
+                self._topic.forward_queues.forget(subscription.name)
