@@ -694,7 +694,7 @@ class Topic:
             self.fetcher.wake()
         for subscription in self.subscriptions():
             subscription.close()
-            subscription.fail(error)
+            subscription.acknowledging.complete(error)
             for consumer in list(subscription.consumers):
                 consumer.end(error)
         self.log.managed.abandon(str(error))

@@ -216,7 +216,7 @@ class ShareRequests:
         if subscription is None or subscription.deleted:
             return SharePosition()
         if offset is not None:
-            await subscription.seek_ordinal(min(max(offset, start), log.end_ordinal))
+            await subscription.positioning.seek_ordinal(min(max(offset, start), log.end_ordinal))
         # The subscription passes deleted records only at a member's next fetch.
         cursor = Cursor(max(subscription.cursor.floor, log.offsets.start), log.gaps)
         cursor.add_chunks(subscription.cursor.chunks())

@@ -8,12 +8,7 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Final
 
-from broker.api.requests import (
-    Delivery,
-    MessagePosition,
-    OpenConsumer,
-    SubscriptionKind,
-)
+from broker.api.requests import Delivery, MessagePosition, OpenConsumer, SubscriptionKind
 from broker.cluster.links import link_pb2 as pb
 from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
@@ -320,7 +315,7 @@ class QueueSession:
         if not mask & ~dispatcher.outcomes.tracked_mask(key):
             return
         with suppress(MagnetarError), short_wait():  # the message then gets one more attempt
-            entry = await subscription.entry_of(position)
+            entry = await subscription.acknowledging.entry_of(position)
             if entry is not None and position.epoch == subscription.epoch:
                 mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
                 if mask := mask & ~dispatcher.outcomes.tracked_mask(key):
@@ -382,7 +377,7 @@ class QueueSession:
     async def _reject(self, consumer: LinkedConsumer | None, position: MessagePosition) -> None:
         subscription = self._subscription
         try:
-            entry = await subscription.entry_of(position)
+            entry = await subscription.acknowledging.entry_of(position)
         except InvalidArgument:
             return
         except StoreUnavailable:

@@ -34,7 +34,7 @@ async def entry_of(
     key = position.ledger_id, position.entry_id
     span = subscription.dispatcher.outcomes.span_of(key)
     if span is None or position.append_time_ms:
-        entry = await subscription.entry_of(position)
+        entry = await subscription.acknowledging.entry_of(position)
         if entry is None:
             raise _conflict(subscription, key, "it is already acknowledged and deleted")
         if entry.first_ordinal >= log.stable_ordinal:
@@ -108,7 +108,8 @@ def _overtaken_by(subscription: Subscription, last: PendingEntry, abort_epoch: i
     ordinal = last.first_ordinal + last.mask.bit_length() - 1
     found = subscription.aborts.overtaken_by(ordinal, abort_epoch)
     if found and (
-        subscription.rewind_older_sdk() or not subscription.aborts.was_sent_before(last, found)
+        subscription.positioning.rewind_older_sdk()
+        or not subscription.aborts.was_sent_before(last, found)
     ):
         why = "it may have overtaken the messages of an aborted transaction"
         raise _conflict(subscription, last[:2], why)
@@ -188,4 +189,4 @@ def release(subscription: Subscription, records: Sequence[AcknowledgementsPendin
             entries.append(one._replace(mask=mask))
     entries += _tracked_before(subscription, below) if below else ()
     if entries or subscription.cursor.floor < floor:
-        subscription.release_pending(entries, floor)
+        subscription.redelivering.release_pending(entries, floor)

@@ -33,12 +33,7 @@ from broker.topic.state.transaction_records import (
 from broker.topic.state.transaction_state import OpenTransaction
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.concurrency.together import all_done
-from magnetar.errors import (
-    InvalidArgument,
-    MagnetarError,
-    TransactionAborted,
-    TransactionConflict,
-)
+from magnetar.errors import InvalidArgument, MagnetarError, TransactionAborted, TransactionConflict
 from serverlib.runtime.cycles import free_when_unused
 
 
@@ -132,7 +127,7 @@ class Participant:
         cursor = acknowledgements.cursor_id(subscription)
         entry_of = partial(acknowledgements.entry_of, self._host.log, subscription)
         if cumulative is not None:
-            await subscription.until_returned()
+            await subscription.acknowledging.until_returned()
         try:
             entries = [await entry_of(one) for one in individual]
             last = None if cumulative is None else await entry_of(cumulative)

@@ -155,9 +155,9 @@ class LocalOperations:
             return await skip_below(subscription, target)
         if operation.kind is OperationKind.EXPIRE:
             return await expire_messages(subscription, max(self._clock.wall_ms() - target, 0))
-        if subscription.last_seek != operation.id:
-            await subscription.seek_ordinal(target)
-            subscription.last_seek = operation.id
+        if subscription.positioning.last_seek != operation.id:
+            await subscription.positioning.seek_ordinal(target)
+            subscription.positioning.last_seek = operation.id
         return 0
 
 

@@ -8,6 +8,7 @@ may be sent now.
 - `dispatcher`: runs delivery in *turns*, yielding to the event loop between them.
 - `mode`: the delivery rules that follow from the subscription's type.
 - `consumer_session`: the broker's side of one consumer.
+- `consumed_log`: the whole or compacted log that the consumers read.
 - `plain_turn`: runs a turn for a subscription without key ordering.
 - `ordered_turn`: runs a turn for a subscription with key ordering.
 - `sender`: sends messages to a consumer, up to its capacity.

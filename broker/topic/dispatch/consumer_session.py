@@ -15,13 +15,14 @@ from broker.api.requests import (
     OnDeliveries,
     OnEnded,
     OnEvent,
+    OpenConsumer,
     masks_by_entry,
 )
+from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
 from broker.topic.state.cursor import Cursor, full_mask
 from ledger.position import Position
-from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -47,6 +48,7 @@ class ConsumerHost(Protocol):
 
     name: str
     dispatcher: Dispatcher
+    consumed_log: ConsumedLog
     cursor: Cursor
 
     @property
@@ -60,9 +62,6 @@ class ConsumerHost(Protocol):
 
     @property
     def max_deliveries(self) -> int: ...
-
-    @property
-    def abort_epoch(self) -> int: ...
 
     def start_again(self, session: ConsumerSession) -> None:
         """Note that this consumer's client has dropped all its messages."""
@@ -93,15 +92,6 @@ class ConsumerHost(Protocol):
         *,
         inclusive: bool,
     ) -> int: ...
-
-    async def last_message(self) -> MessagePosition | None: ...
-
-    async def last_entry(self) -> StoredEntry | None: ...
-
-    @property
-    def has_erased(self) -> bool: ...
-
-    async def acknowledged_through(self) -> Position: ...
 
     def read_epoch(self, layout_epoch: int) -> None: ...
 
@@ -163,9 +153,10 @@ class ConsumerSession:
 
     def __init__(
         self,
+        *,
         subscription: ConsumerHost,
+        request: OpenConsumer,
         consumer_id: int,
-        name: str,
         deliver: OnDeliveries,
         ended: OnEnded,
         backlog_bytes: Callable[[], int],
@@ -174,14 +165,15 @@ class ConsumerSession:
     ) -> None:
         self._subscription = subscription
         self.consumer_id = consumer_id
-        self.name = name
-        self.host = ""
-        self.whole_topic = False
-        self.entry_formats = 0
-        self.whole_entries = self.cuts_erased = False
-        self.priority_level = 0
+        self.name = request.consumer_name or f"consumer-{consumer_id}"
+        self.host = request.host
+        self.whole_topic = request.whole_topic
+        self.entry_formats = request.entry_formats
+        self.whole_entries = request.whole_entries
+        self.cuts_erased = request.cuts_erased
+        self.priority_level = request.priority_level
+        self.client = request.client
         self.protocol = ""
-        self.client: ClientInfo | None = None
         self._deliver = deliver
         self._ended = ended
         self._on_event = on_event
@@ -204,7 +196,7 @@ class ConsumerSession:
         The broker uses these reports to find messages that crash consumers. Such a client can also
         resume its session after a reconnect, by presenting `return_token`.
         """
-        self.follows_aborts = False
+        self.follows_aborts = request.follows_aborts
         self.return_token = ""
         self.lost_access = False
         """Whether the session ended because its credentials or permissions became invalid.
@@ -254,7 +246,7 @@ class ConsumerSession:
     @property
     def abort_epoch(self) -> int:
         """The current `Aborted.epoch`, or 0 if the client does not follow aborts."""
-        return self._subscription.abort_epoch if self.follows_aborts else 0
+        return self._subscription.dispatcher.in_flight.abort_epoch if self.follows_aborts else 0
 
     @property
     def outgoing_bytes(self) -> int:
@@ -373,20 +365,25 @@ class ConsumerSession:
 
     async def last_message(self) -> MessagePosition | None:
         """Return the position of the topic's newest message, or None if it is empty."""
-        return await self._subscription.last_message()
+        if (entry := await self.last_entry()) is None:
+            return None
+        return MessagePosition(entry.ledger_id, entry.entry_id, entry.present.bit_length() - 1)
 
     @property
     def has_erased(self) -> bool:
         """Whether compaction may have erased messages of the topic's log (C6)."""
-        return self._subscription.has_erased
+        return self._subscription.consumed_log.has_erased
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the topic's newest entry, or None if it is empty."""
-        return await self._subscription.last_entry()
+        return await self._subscription.consumed_log.last_entry(
+            has_backlog=self.backlog_messages > 0
+        )
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""
-        return await self._subscription.acknowledged_through()
+        log = self._subscription.consumed_log.readable
+        return await log.before_ordinal(self.first_unacknowledged)
 
     @property
     def first_unacknowledged(self) -> int:

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Protocol
 
-from broker.api.requests import HeldUp
+from broker.api.requests import ConsumerEvent, HeldUp
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.entry_cache import EntryCache
@@ -280,6 +280,17 @@ class Dispatcher:
         for consumer in self.consumers:
             self.sender.picker.offer(consumer)
         self.schedule()
+
+    def announce_end(self) -> None:
+        """Tell the consumers of a terminated topic if no more messages can reach them."""
+        if not self.delivered_everything:
+            return
+        if self.mode.sharing and self._host.backlog_messages:
+            return  # unacknowledged messages may still be redelivered to any consumer
+        for consumer in self.consumers:
+            if not consumer.end_notified and self.is_active(consumer):
+                consumer.end_notified = True
+                consumer.notify(ConsumerEvent.END_OF_TOPIC)
 
     def _on_capacity(self, consumer: ConsumerSession) -> None:
         self.sender.picker.offer(consumer)

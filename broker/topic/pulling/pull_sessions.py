@@ -223,7 +223,7 @@ class PullSessions:
                 partial(subscription.acknowledge, settlement.individual, settlement.cumulative)
             )
             if session is not None:
-                individual, last = subscription.since_seek(
+                individual, last = subscription.acknowledging.since_seek(
                     settlement.individual, settlement.cumulative
                 )
                 session.settled(individual)

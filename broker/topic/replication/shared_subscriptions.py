@@ -374,7 +374,7 @@ class SharedSubscriptions:
 
     async def _rewind(self, subscription: SharedCursor, ordinal: int) -> None:
         if isinstance(subscription, Subscription):
-            await subscription.rewind(ordinal)
+            await subscription.positioning.rewind(ordinal)
         else:
             subscription.reset(floor := min(ordinal, subscription.cursor.floor))
             self.rewound(subscription.name, floor)

@@ -53,7 +53,7 @@ async def truncate(
     for subscription in subscriptions:
         subscription.drop_below(end)
     for subscription in subscriptions:
-        await subscription.withdraw_below(end)
+        await subscription.positioning.withdraw_below(end)
         await subscription.flushed()
     await checkpointed()
     last = closed[-1]

@@ -5,9 +5,12 @@ Delivery itself is in `broker.topic.dispatch`.
 - `subscription`: the `Subscription` class. Most other modules here are its helpers.
 - `view`: the members of `Subscription` that the helpers use.
 - `acknowledging`: applies acknowledgements and makes them durable.
+- `redelivering`: applies negative acknowledgements.
+- `positioning`: starts dispatch at the cursor, and seeks.
 - `aborts`: redelivers the inputs of aborted transactions before later messages.
 - `epoch_order`: keeps keys in order across a resize.
 - `start`: chooses the start position of a new subscription.
+- `admission`: checks whether a consumer may join.
 - `agreement`: checks a joining consumer's settings against the subscription's settings.
 - `group_members`: the consumers of a group that may have different filters.
 - `subscription_filter`: the stored message filter.

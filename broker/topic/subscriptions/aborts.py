@@ -140,6 +140,19 @@ class Aborts:
 
     # --- cumulative acknowledgements
 
+    def unsettled_before(self, floor: int, abort_epoch: int) -> Ranges:
+        """Return the inputs of transactions that a cumulative acknowledgement must leave out.
+
+        Those of open transactions count too, because an abort may be on its way.
+        """
+        found = self.overtaken_by(floor - 1, abort_epoch, is_exact=False)
+        for first, mask in self._host.counts.pending.items():
+            if first < floor:
+                found.add_mask(first, mask)
+        if self._host.cursor.floor < self._host.counts.pending_below:
+            found.add(self._host.cursor.floor, self._host.counts.pending_below)
+        return found
+
     def overtaken_by(self, last: int, epoch: int, *, is_exact: bool = True) -> Ranges:
         """Return the aborted inputs that a cumulative acknowledgement must not cover.
 

@@ -13,6 +13,7 @@ from typing import Any, Protocol
 
 from broker.api.requests import MessagePosition
 from broker.settings import BrokerLimits
+from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.in_flight import Key
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.log.compacted_log import CompactedLog
@@ -22,8 +23,8 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.topic.state.redelivery import RedeliveryCounts, records_of
 from broker.topic.state.state_records import Acknowledged, StateRecord
-from broker.topic.state.transaction_state import Ranges
-from magnetar.errors import EntryUnknown, InvalidArgument, MagnetarError, MetadataError
+from broker.topic.subscriptions.aborts import Aborts
+from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from serverlib.pending_futures import PendingFutures
 
@@ -43,6 +44,8 @@ class AcknowledgingHost(Protocol):
     epoch: int
     cursor: Cursor
     counts: RedeliveryCounts
+    aborts: Aborts
+    dispatcher: Dispatcher
 
     @property
     def reads_compacted(self) -> bool: ...
@@ -50,12 +53,6 @@ class AcknowledgingHost(Protocol):
     def write_state(
         self, record: StateRecord, on_done: Callable[[MagnetarError | None], None]
     ) -> None: ...
-
-    def chunks_needed_before(self, floor: int) -> list[int]:
-        """Return the ordinals that a cumulative acknowledgement below `floor` must leave out."""
-
-    def unsettled_before(self, floor: int, abort_epoch: int) -> Ranges:
-        """Return the inputs of transactions that a cumulative acknowledgement must leave out."""
 
     def position_moved(self) -> None:
         """Handle acknowledgements that have become durable."""
@@ -157,6 +154,24 @@ class Acknowledging:
         else:
             self._settle_with(on_done, invalid)
 
+    def since_seek(
+        self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None
+    ) -> tuple[Sequence[MessagePosition], MessagePosition | None]:
+        """Return the acknowledgements without those for messages delivered before the last seek.
+
+        The seek may require these messages to be delivered again, and a late acknowledgement would
+        prevent that.
+        """
+
+        def counts(position: MessagePosition) -> bool:
+            return position.epoch is None or position.epoch >= self._host.epoch
+
+        if not self._host.epoch:
+            return individual, cumulative
+        return [*filter(counts, individual)], (
+            cumulative if cumulative is not None and counts(cumulative) else None
+        )
+
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that is cancelled when the subscription closes."""
         task = asyncio.get_running_loop().create_task(work)
@@ -209,22 +224,6 @@ class Acknowledging:
             return None
         return await CompactedLog(self._log).compacted_entry(position)
 
-    async def returned_entry(
-        self, position: MessagePosition, is_needed: Callable[[], bool]
-    ) -> StoredEntry | None:
-        """Read a negatively acknowledged entry, or return None if it is gone or not needed.
-
-        An unavailable entry is read again, because the client gets no response and cannot retry.
-        """
-        while is_needed():
-            try:
-                return await self.entry_of(position)
-            except (EntryUnknown, MetadataError):
-                await self._clock.sleep(self._limits.read_retry_s)
-            except MagnetarError:  # it is lost, or not a message of this topic
-                break
-        return None
-
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)
         self._dirty = True
@@ -241,8 +240,9 @@ class Acknowledging:
 
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
         floor, start = first + position.mask_of(count).bit_length(), self._host.cursor.floor
-        kept = [one for one in self._host.chunks_needed_before(floor) if one >= start]
-        left_out = self._host.unsettled_before(floor, position.abort_epoch)
+        chunks = self._host.dispatcher.sender.chunk_tracker
+        kept = [ordinal for ordinal in chunks.needed_before(floor) if ordinal >= start]
+        left_out = self._host.aborts.unsettled_before(floor, position.abort_epoch)
         if not (kept or left_out):
             self._advance(floor)
             return

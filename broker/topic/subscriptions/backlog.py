@@ -54,7 +54,7 @@ async def skip_below(subscription: Subscription, end: int) -> int:
     before = subscription.backlog_messages
     subscription.acknowledge_below(end)
     skipped = before - subscription.backlog_messages
-    await subscription.withdraw_below(end)
+    await subscription.positioning.withdraw_below(end)
     await subscription.flushed()
     return skipped
 

@@ -15,6 +15,7 @@ from broker.topic.dispatch.in_flight import InFlightEntries
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
+from broker.topic.subscriptions.acknowledging import Acknowledging
 from ledger.offload.waiting import limited_wait, short_wait
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import indexes_of
@@ -31,6 +32,8 @@ READ_BYTES = 1 << 20
 class BacklogHost(ExpiryHost, Protocol):
     """The members of `Subscription` that `BacklogExpiry` uses."""
 
+    acknowledging: Acknowledging
+
     @property
     def backlog_messages(self) -> int: ...
 
@@ -40,9 +43,6 @@ class BacklogHost(ExpiryHost, Protocol):
 
     def dropping(self, below: int) -> None:
         """Report that messages before the offset `below` are about to expire in this cluster."""
-
-    def acknowledge_range(self, first: int, end: int) -> None:
-        """Acknowledge the messages with offsets in `range(first, end)` without delivering them."""
 
 
 class BacklogExpiry:
@@ -165,12 +165,12 @@ class BacklogExpiry:
                 continue
             if first >= end:
                 break
-            self._host.acknowledge_range(at, first)
+            self._host.acknowledging.acknowledge_range(at, first)
             beside = full_mask(min(kept_end, end) - first) & ~mask
             for index in indexes_of(beside):
-                self._host.acknowledge_range(first + index, first + index + 1)
+                self._host.acknowledging.acknowledge_range(first + index, first + index + 1)
             at = max(at, min(kept_end, end))
-        self._host.acknowledge_range(at, end)
+        self._host.acknowledging.acknowledge_range(at, end)
         self._expiry.expired_messages += before - self._host.backlog_messages
 
     def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
@@ -215,7 +215,7 @@ class BacklogExpiry:
         messages are waiting to be dead-lettered.
         """
         if not entry.present:
-            self._host.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
+            self._host.acknowledging.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
         mask = entry.present & ~self._host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             return True

@@ -6,6 +6,7 @@ acknowledges nothing, so its client decides when to continue.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Protocol
 
@@ -15,13 +16,16 @@ from broker.topic.log.epoch_gate import EpochWait, UntilReached
 from broker.topic.on_done import OnDone
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import EpochPassed, StateRecord
+from broker.topic.subscriptions.acknowledging import Acknowledging
 
 
 class OrderedSubscription(Protocol):
     """The members of `Subscription` that `EpochOrder` uses."""
 
     name: str
+    acknowledging: Acknowledging
     cursor: Cursor
+    delete_record: Callable[[], Awaitable[None]] | None
     dispatcher: Dispatcher
 
     @property
@@ -29,12 +33,6 @@ class OrderedSubscription(Protocol):
 
     @property
     def durable_floor(self) -> int: ...
-
-    @property
-    def is_cursor_durable(self) -> bool: ...
-
-    @property
-    def spans_partitions(self) -> bool: ...
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
 
@@ -58,7 +56,9 @@ class EpochOrder:
         """
         subscription, cursor = self._subscription, self._subscription.cursor
         chunks = subscription.dispatcher.sender.chunk_tracker
-        if subscription.is_cursor_durable and cursor.floor in (early := [*chunks.before_last()]):
+        if subscription.acknowledging.is_durable and cursor.floor in (
+            early := [*chunks.before_last()]
+        ):
             finished = Cursor(cursor.floor, cursor.gaps)
             finished.add_chunks(cursor.chunks())
             for ordinal in early:
@@ -68,9 +68,15 @@ class EpochOrder:
 
     def refresh(self) -> None:
         """Apply a change of the marks, the consumers or the subscription's type."""
-        subscription = self._subscription
-        is_on = subscription.spans_partitions and subscription.dispatcher.mode.guarded
+        is_on = self._spans_partitions() and self._subscription.dispatcher.mode.guarded
         self._gate.refresh(is_on=is_on)
+
+    def _spans_partitions(self) -> bool:
+        """Return whether the subscription or reader belongs to a partitioned topic as a whole."""
+        subscription = self._subscription
+        if subscription.name:
+            return subscription.delete_record is not None
+        return any(consumer.whole_topic for consumer in subscription.dispatcher.consumers)
 
     def set_epoch(self, epoch: int) -> None:
         """Allow the messages up to the end of this epoch. A seek goes back to epoch 0."""

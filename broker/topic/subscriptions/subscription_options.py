@@ -39,6 +39,7 @@ class SubscriptionOptions:
         self.max_deliveries = 0
         self.dead_letter_topic = ""
         self.roles: tuple[str, ...] = ()
+        """The roles of the client that chose the dead-letter topic, which publish to it."""
 
     def _record(self) -> OptionsSet:
         return OptionsSet(

@@ -159,7 +159,7 @@ async def test_the_role_is_stored_once_every_broker_reads_it(
     await (await root.subscribe(ORDERS, "s", **FAILING)).close()
     await root.admin.topics.unload(ORDERS)
     subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")
-    assert (subscription.dead_letter_target, subscription.dead_letter_roles) == (THEIRS, stored)
+    assert (subscription.dead_letter_target, subscription.options.roles) == (THEIRS, stored)
 
 
 async def test_a_tenant_cannot_lift_its_own_rate_limit(root: Client, boss: Client) -> None:

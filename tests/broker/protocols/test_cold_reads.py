@@ -154,7 +154,7 @@ async def test_a_share_group_gets_its_warm_partition_first(node, store):
             await raw.produce("t", wire.batch(body), 0)
         await raw.produce("t", wire.batch(b"warm"), 1)
         topic = node.broker.registry.get("persistent://public/default/t-partition-0")
-        await topic.subscription_named("g").seek_ordinal(3)
+        await topic.subscription_named("g").positioning.seek_ordinal(3)
         await offload(node, "t-partition-0", unload=True)
 
         async def fetched(count):

@@ -1,0 +1,86 @@
+"""Checks whether a consumer may join a subscription."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from broker.api.requests import OpenConsumer, SubscriptionKind
+from broker.settings import BrokerLimits
+from broker.topic.state.subscription_name import group_of
+from broker.topic.subscriptions.agreement import (
+    agreed_settings,
+    check_read_compacted,
+    settings_of,
+    with_existing_policy,
+)
+from magnetar.errors import ConsumerBusy
+from metadata.subscriptions import SubscriptionSettings
+
+if TYPE_CHECKING:
+    from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
+
+_OF_A_QUEUE = SubscriptionKind.SHARED, SubscriptionSettings()
+
+
+def refuse_if_busy(
+    subscription: Subscription, kind: SubscriptionKind, host: SubscriptionHost, limits: BrokerLimits
+) -> None:
+    """Raise ConsumerBusy unless there is room for a further consumer of this type."""
+    name = group_of(subscription.name)
+    if subscription.deleted:
+        raise ConsumerBusy(f"subscription {name!r} is being deleted; try again")
+    host.check_consumer_limit()
+    if not subscription.consumers:
+        return
+    if kind is not subscription.kind:
+        raise ConsumerBusy(
+            f"conflicting subscription types: subscription {name!r} is in use as"
+            f" {subscription.kind.name.lower()}, not as {kind.name.lower()}; use the same type or"
+            " close its consumers"
+        )
+    if kind is SubscriptionKind.EXCLUSIVE:
+        raise ConsumerBusy(f"exclusive subscription {name!r} already has a consumer")
+    if kind is SubscriptionKind.BROADCAST:
+        raise ConsumerBusy(
+            f"member {subscription.member!r} of broadcast subscription {name!r} already has"
+            " a consumer"
+        )
+    limit = subscription.policies.max_consumers_per_subscription
+    if 0 < limit <= len(subscription.consumers):
+        raise ConsumerBusy(
+            f"consumer limit of subscription {name!r} reached ({limit:,}; policy"
+            " max_consumers_per_subscription); close a consumer or raise the limit"
+        )
+    if len(subscription.consumers) >= limits.consumers_per_subscription:
+        raise ConsumerBusy(
+            f"consumer limit of subscription {name!r} reached"
+            f" ({limits.consumers_per_subscription:,}; setting"
+            " consumers_per_subscription)"
+        )
+
+
+def settings_after_joining(
+    subscription: Subscription, request: OpenConsumer
+) -> SubscriptionSettings:
+    """Return the settings that the subscription would have with this consumer.
+
+    Raises ConsumerBusy, and the errors of `agreed_settings`.
+    """
+    wanted = settings_of(request, subscription.topic_name)
+    if request.is_group_member:
+        wanted = with_existing_policy(wanted, subscription.settings)
+    settings = subscription.group_members.settings_with(request, wanted) or agreed_settings(
+        subscription.settings, subscription, request.kind, wanted, request.joining
+    )
+    check_read_compacted(request, settings)
+    if subscription.overrides and (request.kind, settings) != _OF_A_QUEUE:
+        raise ConsumerBusy(
+            f"subscription {subscription.name!r} is a queue, so its consumers must be shared and"
+            " have no filter or dead-letter policy; otherwise use another subscription"
+        )
+    if subscription.consumers and request.read_compacted != subscription.reads_compacted:
+        raise ConsumerBusy(
+            f"conflicting settings: subscription {subscription.name!r} is in use with"
+            f" read_compacted={subscription.reads_compacted}; use the same setting"
+        )
+    return settings

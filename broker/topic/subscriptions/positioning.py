@@ -1,0 +1,205 @@
+"""Decides where the dispatch of a subscription continues: at its start, and after a seek."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from broker.api.requests import (
+    InitialPosition,
+    MessagePosition,
+    OpenConsumer,
+    Repositioned,
+    Withdrawn,
+)
+from broker.topic.dispatch.mode import Mode
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.state.state_records import CursorReset, SeeksCounted
+from broker.topic.subscriptions.start import kept_from
+from ledger.offload.waiting import StoreUnavailable, limited_wait
+from ledger.position import Position
+from magnetar.errors import SubscriptionNotFound
+
+if TYPE_CHECKING:
+    from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
+
+
+class Positioning:
+    """Starts one subscription's dispatch at its cursor, and moves both in a seek."""
+
+    def __init__(self, subscription: Subscription, host: SubscriptionHost, log: TopicLog) -> None:
+        self._subscription = subscription
+        self._dispatcher = subscription.dispatcher
+        self._consumed_log = subscription.consumed_log
+        self._host = host
+        self._log = log
+        self.lock = asyncio.Lock()
+        """Keeps seeks, joining consumers and changes of the settings from overlapping."""
+        self.last_seek = ""
+        """The id of the last admin operation that moved the cursors of all partitions.
+
+        A retry of that operation is ignored.
+        """
+        self._started = False
+
+    def require_restart(self) -> None:
+        """Make dispatch restart at the cursor when the next consumer joins."""
+        self._started = False
+
+    async def prepare_dispatch(self, mode: Mode) -> None:
+        """Restart dispatch at the cursor, if that is due or the mode changes. It needs `lock`."""
+        if mode != self._dispatcher.mode:
+            self.require_restart()
+        if not self._started:
+            self._subscription.absences.clear()
+            self._dispatcher.change_mode(mode)
+            after = await self._consumed_log.start_for(self._subscription.cursor.floor)
+            self._dispatcher.restart(after)
+            self._started = True
+
+    async def choose_log(self, request: OpenConsumer) -> None:
+        """Switch to the log that the first consumer asks for. It needs `lock`."""
+        subscription = self._subscription
+        if request.read_compacted != subscription.reads_compacted:
+            self._consumed_log.choose(compacted=request.read_compacted)
+            self._dispatcher.read_from(self._consumed_log.readable)
+            self.require_restart()
+        if request.read_compacted:
+            # A reader that names a message has read up to it, and needs all later tombstones.
+            resumes = request.start is not None and request.start.ledger_id >= 0
+            is_new = subscription.is_new or not subscription.name
+            if is_new and not (resumes and request.start_ordinal is None):
+                self._consumed_log.begin_at(subscription.cursor.floor)
+        elif subscription.name and self._log.compacted_run is not None:
+            subscription.drop_below(await self._log.first_stored_ordinal() or 0)
+
+    async def seek(
+        self,
+        position: MessagePosition | None,
+        initial: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool,
+    ) -> int:
+        """Seek to a message, a publish time or one end of the topic, and return the new epoch."""
+        async with self.lock:
+            after, floor = await self._consumed_log.readable.locate(
+                position, initial, publish_time_ms, inclusive=inclusive
+            )
+            is_compacted = self._log.compacted_run is not None
+            if position is None and is_compacted and not self._subscription.consumers:
+                floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
+            if not self._subscription.deleted:
+                self._host.seeking(self._subscription, floor)
+            return await self._reset(after, floor)
+
+    async def seek_ordinal(self, floor: int) -> None:
+        """Seek to the first stored message at or after the offset `floor`."""
+        async with self.lock:
+            after = await self._consumed_log.readable.before_ordinal(floor)
+            run = self._log.compacted_run
+            if self._subscription.consumers or run is None or floor < run.start:
+                floor = max(floor, await self._consumed_log.readable.ordinal_after(after))
+            if not self._subscription.deleted:
+                self._host.seeking(self._subscription, floor)
+            await self._reset(after, floor)
+
+    async def rewind(self, ordinal: int) -> None:
+        """Move the cursor back to the offset `ordinal` or earlier.
+
+        This applies a seek that was made in another cluster.
+        """
+        async with self.lock:
+            floor = min(ordinal, self._subscription.cursor.floor)
+            await self._reset(await self._consumed_log.start_for(floor), floor)
+
+    async def _reset(self, after: Position, floor: int) -> int:
+        subscription = self._subscription
+        if subscription.deleted:  # the record could move a new subscription of the same name
+            raise SubscriptionNotFound(
+                f"subscription {subscription.name!r} was deleted during the seek"
+            )
+        subscription.epoch += 1
+        subscription.start = min(subscription.start, floor)
+        subscription.absences.expire_all()
+        self._dispatcher.paused = True
+        self._consumed_log.begin_at(floor)
+        self._dispatcher.restart(after)
+        subscription.epoch_order.set_epoch(0)
+        subscription.cursor.reset(floor)
+        floor = subscription.cursor.floor
+        subscription.counts.clear()
+        subscription.forward_plans.clear()
+        self._dispatcher.outcomes.forget_dead_lettering()
+        subscription.expiry.reset()
+        subscription.aborts.start_again()
+        subscription.acknowledging.forget_delta()
+        self._started = True
+        acknowledging = subscription.acknowledging
+        acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
+        for consumer in subscription.consumers:
+            consumer.end_notified = False
+            consumer.notify(Repositioned(subscription.epoch))
+        try:
+            if subscription.durable:
+                subscription.write_state(
+                    SeeksCounted(subscription.name, subscription.epoch), lambda _error: None
+                )
+                await subscription.write(CursorReset(subscription.name, floor))
+                acknowledging.durable_floor = min(floor, subscription.cursor.floor)
+                self._host.rewound(subscription, floor)
+        finally:
+            # Resume for the other consumers even if the caller was cancelled.
+            self._dispatcher.paused = not subscription.consumers
+            self._dispatcher.schedule()
+        return subscription.epoch
+
+    def rewind_older_sdk(self) -> bool:
+        """Redeliver everything to an SDK that does not follow aborts, and return if it was done.
+
+        Only a new epoch makes it drop its queue. That would cancel pending acknowledgements and
+        dead-lettering, as a seek does, so it is not done while there are any.
+        """
+        subscription = self._subscription
+        is_busy = (
+            subscription.counts.pending
+            or subscription.is_forwarding
+            or subscription.expiry.dead_lettering_messages
+        )
+        is_older = any(
+            x.held and x.reports_begun and not x.follows_aborts for x in subscription.consumers
+        )
+        if is_busy or not is_older or subscription.absences or self._dispatcher.has_untracked:
+            return False
+        subscription.epoch += 1
+        if subscription.durable:
+            subscription.write_state(
+                SeeksCounted(subscription.name, subscription.epoch), lambda _error: None
+            )
+        for consumer in subscription.consumers:
+            self._dispatcher.outcomes.take_back_unused(consumer, {})
+            consumer.end_notified = False
+            consumer.notify(Repositioned(subscription.epoch))
+        subscription.aborts.start_again()
+        self._dispatcher.offer_all()
+        return True
+
+    async def withdraw_below(self, ordinal: int) -> None:
+        """Ask consumers to drop their prefetched messages before the offset `ordinal`.
+
+        Call this after the cursor has skipped these messages.
+        """
+        subscription = self._subscription
+        if not subscription.consumers or (ordinal := self._log.gaps.end_before(ordinal)) < 1:
+            return
+        readable = self._consumed_log.readable
+        read = readable.next_readable if subscription.reads_compacted else self._log.next_stored
+        entry = self._log.summary_ending_at(ordinal)
+        if entry is None or subscription.reads_compacted:
+            with suppress(StoreUnavailable), limited_wait():  # the skip itself has succeeded
+                entry = await read(await readable.before_ordinal(ordinal - 1))
+        if entry is not None and entry.first_ordinal < ordinal <= subscription.cursor.floor:
+            index = ordinal - 1 - entry.first_ordinal
+            for consumer in subscription.consumers:
+                consumer.notify(Withdrawn(MessagePosition(entry.ledger_id, entry.entry_id, index)))
