@@ -138,18 +138,25 @@ class Topic:
         self.expiry_timer = ExpiryTimer(self, clock)
         self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.schedule = Schedule(
-            self,
-            log,
-            self.state.schedule,
-            limits,
-            clock,
-            counters.schedules,
-            context.schedule_memory,
-            self.state.replication,
+            host=self,
+            log=log,
+            positions=self.state.schedule,
+            limits=limits,
+            clock=clock,
+            counters=counters.schedules,
+            memory=context.schedule_memory,
+            replication=self.state.replication,
         )
         self.replication = TopicReplication(Replica(self, self.state, context.site))
         self.publishing = Publishing(
-            self, log, self.state, self.schedule, limits, clock, counters, context.level
+            host=self,
+            log=log,
+            state=self.state,
+            schedule=self.schedule,
+            limits=limits,
+            clock=clock,
+            counters=counters,
+            level=context.level,
         )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)

@@ -114,60 +114,8 @@ class TopicState:
     async def load(self) -> None:
         """Replay the state ledger, then the log's entries after the last checkpoint."""
         self._log.offsets.gaps = self._log.gaps
-        step_cost = 0
-        for data in await self._log.managed.state.replay():
-            step_cost += len(data) + BYTES_PER_RECORD
-            if step_cost >= REPLAY_STEP_COST:
-                await before_replay(step_cost)
-                step_cost = 0
-            self._apply(self._records.decode(data))
-        after = self.checkpoint_position
-        while True:
-            try:
-                entries = await self._log.read_bodies(after, REPLAY_ENTRIES, REPLAY_BYTES)
-            except LOST as error:
-                hole = await self._log.stored_hole_after(after, error)
-                _log.error("%s: %s", self._log.managed.record.name, hole)
-                if hole.following is None:
-                    self._skip_lost_end(hole)
-                    break
-                after = Position(
-                    LedgerId(hole.following.ledger_id), EntryId(hole.following.entry_id - 1)
-                )
-                continue
-            if not entries:
-                if not self.replication.tracking:  # a copy has the append time of its origin
-                    self._log.managed.set_recovered_append_time(self._log.append_time_ms)
-                break
-            await before_replay(len(entries) * BYTES_PER_RECORD)
-            for entry in entries:
-                prefix, batch = parse_prefix(entry.body)
-                header = parse_header(batch)
-                after = entry.position
-                self.replication.entry_replayed(after.ledger_id, prefix, header.count, batch)
-                if prefix.mark is None and prefix.origin is None and header.deduplicated:
-                    self.sources.replay(
-                        header.producer_name,
-                        header.first_sequence_id,
-                        header.last_sequence_id,
-                        after.ledger_id,
-                        after.entry_id,
-                        header.count,
-                        transaction_of(batch, header),
-                    )
-                self._log.offsets.appended(batch, prefix.append_time_ms)
-                self._log.priorities.stored(after.ledger_id, after.entry_id, batch, header)
-                end = prefix.first_ordinal + header.count
-                if (transaction_id := transaction_of(batch, header)) and (
-                    not self._log.transactions.replayed(transaction_id, prefix.first_ordinal, end)
-                ):
-                    self.unknown_outcomes.add(prefix.first_ordinal, end)
-                self._log.resume(end, prefix.append_time_ms, prefix.mark)
-                self._log.index.stored(
-                    after.ledger_id, after.entry_id, prefix.first_ordinal, end, len(entry.body)
-                )
-                self._since_entries += 1
-                self._since_bytes += len(entry.body)
+        await self._replay_state()
+        await self._replay_log()
         if (run := self._log.compacted_run) is not None:
             self._log.resume(run.horizon, 0)  # an adopted run may have no log and no checkpoint
         self._skip_used_ordinals()
@@ -191,6 +139,68 @@ class TopicState:
                 self._log.managed.record.name,
                 sum(end - first for first, end in self.unknown_outcomes.between()),
             )
+
+    async def _replay_state(self) -> None:
+        step_cost = 0
+        for data in await self._log.managed.state.replay():
+            step_cost += len(data) + BYTES_PER_RECORD
+            if step_cost >= REPLAY_STEP_COST:
+                await before_replay(step_cost)
+                step_cost = 0
+            self._apply(self._records.decode(data))
+
+    async def _replay_log(self) -> None:
+        """Replay the entries after the last checkpoint, and pass over those that are lost."""
+        after = self.checkpoint_position
+        while True:
+            try:
+                entries = await self._log.read_bodies(after, REPLAY_ENTRIES, REPLAY_BYTES)
+            except LOST as error:
+                hole = await self._log.stored_hole_after(after, error)
+                _log.error("%s: %s", self._log.managed.record.name, hole)
+                if hole.following is None:
+                    self._skip_lost_end(hole)
+                    break
+                after = Position(
+                    LedgerId(hole.following.ledger_id), EntryId(hole.following.entry_id - 1)
+                )
+                continue
+            if not entries:
+                if not self.replication.tracking:  # a copy has the append time of its origin
+                    self._log.managed.set_recovered_append_time(self._log.append_time_ms)
+                break
+            await before_replay(len(entries) * BYTES_PER_RECORD)
+            for entry in entries:
+                after = entry.position
+                self._replay_entry(after, entry.body)
+
+    def _replay_entry(self, position: Position, body: bytes) -> None:
+        prefix, batch = parse_prefix(body)
+        header = parse_header(batch)
+        self.replication.entry_replayed(position.ledger_id, prefix, header.count, batch)
+        if prefix.mark is None and prefix.origin is None and header.deduplicated:
+            self.sources.replay(
+                name=header.producer_name,
+                first=header.first_sequence_id,
+                last=header.last_sequence_id,
+                ledger_id=position.ledger_id,
+                entry_id=position.entry_id,
+                count=header.count,
+                transaction_id=transaction_of(batch, header),
+            )
+        self._log.offsets.appended(batch, prefix.append_time_ms)
+        self._log.priorities.stored(position.ledger_id, position.entry_id, batch, header)
+        end = prefix.first_ordinal + header.count
+        if (transaction_id := transaction_of(batch, header)) and (
+            not self._log.transactions.replayed(transaction_id, prefix.first_ordinal, end)
+        ):
+            self.unknown_outcomes.add(prefix.first_ordinal, end)
+        self._log.resume(end, prefix.append_time_ms, prefix.mark)
+        self._log.index.stored(
+            position.ledger_id, position.entry_id, prefix.first_ordinal, end, len(body)
+        )
+        self._since_entries += 1
+        self._since_bytes += len(body)
 
     def _skip_used_ordinals(self) -> None:
         """Continue after every ordinal that the state names.

@@ -417,8 +417,8 @@ CATALOG: tuple[Mutant, ...] = (
         "dedup is not rebuilt from the log's tail at a takeover",
         (
             "broker/topic/topic_state.py",
-            "                self.sources.replay(\n",
-            "                (lambda *_: None)(\n",
+            "self.sources.replay(\n",
+            "(lambda **_: None)(\n",
         ),
     ),
     _mutant(
@@ -1762,7 +1762,7 @@ CATALOG: tuple[Mutant, ...] = (
         "Y1: the replay leaves the entries after the checkpoint out of the index",
         (
             "broker/topic/topic_state.py",
-            "self._log.priorities.stored(after.ledger_id, after.entry_id, batch, header)",
+            "self._log.priorities.stored(position.ledger_id, position.entry_id, batch, header)",
             "pass",
         ),
         workload="queues",

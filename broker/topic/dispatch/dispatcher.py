@@ -89,15 +89,15 @@ class Dispatcher:
         )
         self.throttle = DispatchThrottle(shared_rates, host.policies, clock, self._run_turn)
         self.sender = Sender(
-            host,
-            self.reader,
-            self.in_flight,
-            self.waiting,
-            self._cache,
-            limits,
-            self.traffic,
-            self.throttle,
-            clock,
+            host=host,
+            reader=self.reader,
+            in_flight=self.in_flight,
+            waiting=self.waiting,
+            cache=self._cache,
+            limits=limits,
+            traffic=self.traffic,
+            throttle=self.throttle,
+            clock=clock,
             tracked=tracked,
         )
         self._partly_sent = PartlySentEntries(self.sender, host, clock, self.schedule)

@@ -88,14 +88,12 @@ class OrderedTurn:
         """
         sender, order = self._sender, self._order
         state = order.first(owner)
-        capacity = sender.capacity(consumer) if state is not None else 0
-        if state is None or capacity <= 0:
+        if state is None or (capacity := sender.capacity(consumer)) <= 0:
             return False
         entry = state.waiting[0][2]
         body = sender.cache.get(entry.key)
         if body is None:
-            # Other keys would take the permits each time, and the entry would be evicted again.
-            sender.reading |= sender.cache.was_evicted and sender.cache.problem is None
+            self._pause_if_evicted()
             return False
         if owner is None:
             capacity = min(capacity, sender.step)
@@ -129,6 +127,14 @@ class OrderedTurn:
         if entry.key not in sender.waiting:
             sender.cache.drop(entry.key)
         return run > 0 or withdrawn
+
+    def _pause_if_evicted(self) -> None:
+        """Send no new messages while an evicted entry is read again.
+
+        Other keys would take the permits each time, and the entry would be evicted again.
+        """
+        cache = self._sender.cache
+        self._sender.reading |= cache.was_evicted and cache.problem is None
 
     def _is_still_due(
         self, body: StoredEntry, entry: WaitingEntry, part: WaitingPart, bit: int

@@ -60,6 +60,22 @@ UNUSED = Failure(counted=False, holds=False)
 ABORTED = Failure(reason=ABORTED_REASON)
 
 
+@dataclass(slots=True)
+class _Source:
+    """The entry to which returned messages belong, and whether they were tracked as in flight."""
+
+    key: Key
+    first_ordinal: int
+    count: int
+    message_keys: Sequence[str | None] | None
+    was_in_flight: bool
+
+    @classmethod
+    def untracked(cls, entry: StoredEntry, message_keys: Sequence[str | None] | None) -> _Source:
+        key = (entry.ledger_id, entry.entry_id)
+        return cls(key, entry.first_ordinal, entry.count, message_keys, was_in_flight=False)
+
+
 class OutcomeHost(Protocol):
     """The members of `Subscription` that `OutcomeHandler` uses."""
 
@@ -122,18 +138,9 @@ class OutcomeHandler:
             consumer.begun[key] &= ~mask
         if sent.is_partial:  # it cannot be acknowledged without the later chunks
             failure = replace(failure, holds=False)
+        source = _Source(key, sent.first_ordinal, sent.count, sent.keys, was_in_flight=True)
         for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):
-            self._requeue(
-                key,
-                sent.first_ordinal,
-                sent.count,
-                sent.keys,
-                hit,
-                redelivered,
-                reason,
-                failure,
-                was_in_flight=True,
-            )
+            self._requeue(source, hit, redelivered, reason, failure)
         return True
 
     def take_all_back(self, consumer: ConsumerSession) -> None:
@@ -201,17 +208,8 @@ class OutcomeHandler:
 
         Such messages exist because the dispatcher may drop its in-flight records to save memory.
         """
-        self._requeue(
-            (entry.ledger_id, entry.entry_id),
-            entry.first_ordinal,
-            entry.count,
-            None,
-            mask,
-            before.count,
-            before.reason,
-            failure,
-            was_in_flight=False,
-        )
+        source = _Source.untracked(entry, message_keys=None)
+        self._requeue(source, mask, before.count, before.reason, failure)
 
     def defer_if_needed(
         self, entry: StoredEntry, mask: int, keys: Sequence[str | None] | None, history: History
@@ -224,95 +222,58 @@ class OutcomeHandler:
         is_pending = mask & self._host.counts.pending_in(entry.first_ordinal)
         if not (delay_s or is_pending or 0 < self._host.max_deliveries <= history.count):
             return False
-        self._wait(
-            (entry.ledger_id, entry.entry_id),
-            entry.first_ordinal,
-            entry.count,
-            keys,
-            mask,
-            history.count,
-            history.reason,
-            delay_s,
-            holds=history.holds,
-            was_in_flight=False,
-        )
+        self._wait(_Source.untracked(entry, keys), mask, history, delay_s)
         return True
 
     def _requeue(
-        self,
-        key: Key,
-        first: int,
-        count: int,
-        keys: Sequence[str | None] | None,
-        mask: int,
-        redelivered: int,
-        reason: str,
-        failure: Failure,
-        *,
-        was_in_flight: bool,
+        self, source: _Source, mask: int, redelivered: int, reason: str, failure: Failure
     ) -> None:
+        """Add a failure to the history of these messages, and let them wait."""
         reason = first_bytes(failure.reason, MAX_REASON_BYTES) or reason
         holds = failure.holds and (failure.counted or failure.delay_s > 0)
         if failure.is_final:
             redelivered = max(redelivered, self._host.max_deliveries - 1)
         if failure.suspect:
-            self._host.counts.suspects.add(first, mask)
+            self._host.counts.suspects.add(source.first_ordinal, mask)
+        delay_ms = round(failure.delay_s * 1000)
+        due_ms = self._clock.wall_ms() + delay_ms if delay_ms else 0
+        history = History(redelivered + failure.counted, due_ms, delay_ms, reason, holds)
         if failure.counted or failure.delay_s > 0:
-            redelivered += failure.counted
-            delay_ms = round(failure.delay_s * 1000)
-            due_ms = self._clock.wall_ms() + delay_ms if delay_ms else 0
-            self._host.counts.set(
-                first, mask, History(redelivered, due_ms, delay_ms, reason, holds)
-            )
-        self._wait(
-            key,
-            first,
-            count,
-            keys,
-            mask,
-            redelivered,
-            reason,
-            failure.delay_s,
-            holds=holds,
-            was_in_flight=was_in_flight,
-        )
+            self._host.counts.set(source.first_ordinal, mask, history)
+        self._wait(source, mask, history, failure.delay_s)
 
-    def _wait(
-        self,
-        key: Key,
-        first: int,
-        count: int,
-        keys: Sequence[str | None] | None,
-        mask: int,
-        redelivered: int,
-        reason: str,
-        delay_s: float,
-        *,
-        holds: bool,
-        was_in_flight: bool,
-    ) -> None:
-        due_s, pending = 0.0, mask & self._host.counts.pending_in(first)
+    def _wait(self, source: _Source, mask: int, history: History, delay_s: float) -> None:
+        """Let messages wait for a transaction, for dead-lettering, for a delay or for a turn."""
+        first = source.first_ordinal
+        keys = source.message_keys
+        pending = mask & self._host.counts.pending_in(first)
         if pending and pending != mask:
-            for part in sorted((pending, mask ^ pending), key=lambda one: one & -one):
-                same = key, first, count, keys, part, redelivered, reason, delay_s
-                self._wait(*same, holds=holds, was_in_flight=was_in_flight)
+            for part in sorted((pending, mask ^ pending), key=lambda bits: bits & -bits):
+                self._wait(source, part, history, delay_s)
             return
+        due_s = 0.0
+        holds = history.holds
         if pending:
-            wait, due_s, holds = Wait.TIME, self._clock.monotonic_s() + PENDING_S, True
-        elif 0 < self._host.max_deliveries <= redelivered:
+            wait = Wait.TIME
+            due_s = self._clock.monotonic_s() + PENDING_S
+            holds = True
+        elif 0 < self._host.max_deliveries <= history.count:
             wait = Wait.DEAD_LETTER
         elif delay_s > 0:
-            wait, due_s = Wait.TIME, self._clock.monotonic_s() + delay_s
+            wait = Wait.TIME
+            due_s = self._clock.monotonic_s() + delay_s
         else:
             wait = Wait.TURN
-        entry = self._waiting.entry(key, first, count, keys)
+        entry = self._waiting.entry(source.key, first, source.count, keys)
         keyed = keyed_of(keys, mask) if self.order is not None and keys is not None else 0
         if keyed:
-            self._waiting.add(entry, keyed, redelivered, reason, wait, due_s, ordered=True)
+            self._waiting.add(
+                entry, keyed, history.count, history.reason, wait, due_s, ordered=True
+            )
         if mask & ~keyed:
-            self._waiting.add(entry, mask & ~keyed, redelivered, reason, wait, due_s)
+            self._waiting.add(entry, mask & ~keyed, history.count, history.reason, wait, due_s)
         if keyed and self.order is not None and keys is not None:
-            put_back = self.order.returned if was_in_flight else self.order.kept
+            put_back = self.order.returned if source.was_in_flight else self.order.kept
             put_back(
                 first,
                 keys,
@@ -322,7 +283,7 @@ class OutcomeHandler:
                 now=wait is Wait.TURN,
             )
         if wait is Wait.DEAD_LETTER:
-            self._exhausted.append(key)
+            self._exhausted.append(source.key)
             asyncio.get_running_loop().call_soon(self.forward_exhausted)
         elif wait is Wait.TIME:
             self._arm()

@@ -56,7 +56,11 @@ class PlainTurn:
             self._queue_redelivered(entry, mask)
         elif mask and sender.may_be_chunk(entry):
             sender.unsent.appendleft(Piece(entry, mask, 0, "", None, True))
-        elif mask and (rest := sender.share(consumer, entry, mask, capacity, 0, "", None)):
+        elif mask and (
+            rest := sender.share(
+                consumer, entry, mask, capacity, redelivered=0, reason="", keys=None
+            )
+        ):
             sender.unsent.appendleft(Piece(entry, rest, 0, "", None, True))
         return True
 

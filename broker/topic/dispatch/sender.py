@@ -454,7 +454,13 @@ class Sender:
                 return False
         if mask and (
             rest := self.share(
-                consumer, entry, mask, limit, piece.redelivered, piece.reason, piece.keys
+                consumer,
+                entry,
+                mask,
+                limit,
+                redelivered=piece.redelivered,
+                reason=piece.reason,
+                keys=piece.keys,
             )
         ):
             pieces[0] = piece._replace(mask=rest)

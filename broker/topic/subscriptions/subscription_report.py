@@ -46,14 +46,14 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
         consumers=tuple(
             ConsumerSnapshot(
-                one.name,
-                one.consumer_id,
-                one.permits,
-                one.unacknowledged,
-                one.delivered_messages,
-                dispatcher.is_active(one),
-                one.protocol,
-                one.client,
+                name=one.name,
+                consumer_id=one.consumer_id,
+                permits=one.permits,
+                unacknowledged_messages=one.unacknowledged,
+                delivered_messages=one.delivered_messages,
+                active=dispatcher.is_active(one),
+                protocol=one.protocol,
+                client=one.client,
             )
             for one in subscription.consumers
         ),
@@ -108,13 +108,18 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
             [one.name for one in subscription.consumers if dispatcher.is_active(one)]
         )
         yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
+    yield from _waiting_reasons(subscription, held, draining)
+
+
+def _waiting_reasons(subscription: Subscription, held: int, draining: int) -> Iterator[Blocked]:
+    """Yield the reasons why single keys or messages wait, while others may be delivered."""
     if draining:
         yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
     if held:
         yield Blocked(
             Block.HELD_KEY, f"{held} keys wait until a failed message with the same key succeeds"
         )
-    waiting = dispatcher.waiting.messages
+    waiting = subscription.dispatcher.waiting.messages
     if waiting[Wait.TIME]:
         yield Blocked(
             Block.DELAYED, f"{waiting[Wait.TIME]} messages wait for their redelivery delay"

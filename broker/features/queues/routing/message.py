@@ -134,14 +134,15 @@ def _parse(encoded: bytes) -> Properties:
     texts.pop(PUBLISHED_DEATHS, None)
     timestamp_ms = int.from_bytes(fields.get(Property.TIMESTAMP, b""), "big") * 1000
     return Properties(
-        encoded,
-        fields,
-        headers,
-        texts,
-        fields.get(Property.PRIORITY, b"\0")[0],
-        ttl_ms,
-        timestamp_ms if timestamp_ms < 1 << 63 else 0,
-        len(encoded) + sum(len(f"{name}{text}".encode()) + 8 for name, text in texts.items()),
+        encoded=encoded,
+        fields=fields,
+        headers=headers,
+        texts=texts,
+        priority=fields.get(Property.PRIORITY, b"\0")[0],
+        ttl_ms=ttl_ms,
+        timestamp_ms=timestamp_ms if timestamp_ms < 1 << 63 else 0,
+        size_bytes=len(encoded)
+        + sum(len(f"{name}{text}".encode()) + 8 for name, text in texts.items()),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -167,11 +167,23 @@ class Topology:
         A delayed exchange routes to its queue of delayed messages, unless the message `is_due`.
         The exchanges whose bindings were compared are added to `tried`.
         """
-        keys, headers = message.routing_keys, message.properties.headers
+        keys = message.routing_keys
         if not exchange and len(keys) == 1:
             return [queue] if (queue := self.active(keys[0])) is not None else []
+        found, visited = self._follow_bindings(exchange, message, keys, is_due=is_due)
+        if tried is not None:
+            tried |= visited
+        if self.joins_mqtt and JOINED_EXCHANGE in visited:
+            found[MQTT_SESSIONS.name] = MQTT_SESSIONS
+        return [one for one in found.values() if one is not None]
+
+    def _follow_bindings(
+        self, exchange: str, message: Message, keys: Sequence[str], *, is_due: bool
+    ) -> tuple[dict[str, Queue | None], set[str]]:
+        """Return the queues and the exchanges that a message reaches. A missing queue is None."""
         found: dict[str, Queue | None] = {}
-        visited, remaining = {exchange}, [exchange]
+        visited = {exchange}
+        remaining = [exchange]
         while remaining:
             if (current := self.exchanges.get(remaining.pop())) is None:
                 continue
@@ -187,18 +199,16 @@ class Topology:
             if isinstance(matcher, HashMatcher):
                 matched = [matcher.choose(current.hashed_value(message))]
             else:
-                matched = [*matcher.match(keys, headers)] if matcher else []
+                matched = [*matcher.match(keys, message.properties.headers)] if matcher else []
             alternate = None if matched else current.alternate_in_effect
             following = [] if alternate is None else [alternate]
-            for one in matched:
-                if one.to_exchange:
-                    following.append(one.destination)
+            for binding in matched:
+                if binding.to_exchange:
+                    following.append(binding.destination)
                 else:
-                    found[one.destination] = self.queues[one.destination]
-            remaining += [one for one in dict.fromkeys(following) if one not in visited]
-            visited.update(following)
-        if tried is not None:
-            tried |= visited
-        if self.joins_mqtt and JOINED_EXCHANGE in visited:
-            found[MQTT_SESSIONS.name] = MQTT_SESSIONS
-        return [one for one in found.values() if one is not None]
+                    found[binding.destination] = self.queues[binding.destination]
+            for name in following:
+                if name not in visited:
+                    visited.add(name)
+                    remaining.append(name)
+        return found, visited

@@ -150,18 +150,18 @@ class QueueRules:
         limit = _number(table, "x-delivery-limit", -1, MAX_DELIVERY_LIMIT)
         timeout = table.get("x-consumer-timeout")  # 0.3.0 has stored queues with any value
         return cls(
-            _number(table, "x-message-ttl", 0, MAX_TTL_MS),
-            _number(table, "x-expires", 1, MAX_TTL_MS),
-            exchange,
-            key,
-            _number(table, "x-max-length", 0, MAX_NUMBER),
-            _number(table, "x-max-length-bytes", 0, MAX_NUMBER),
-            _choice(table, "x-overflow", *OVERFLOWS),
-            _number(table, "x-max-priority", 0, 255),
-            None if limit == -1 else limit,
-            is_single,
-            _choice(table, "x-queue-type", CLASSIC, QUORUM),
-            timeout if type(timeout) is int and timeout >= 0 else None,
+            message_ttl=_number(table, "x-message-ttl", 0, MAX_TTL_MS),
+            expires=_number(table, "x-expires", 1, MAX_TTL_MS),
+            dead_letter_exchange=exchange,
+            dead_letter_routing_key=key,
+            max_length=_number(table, "x-max-length", 0, MAX_NUMBER),
+            max_length_bytes=_number(table, "x-max-length-bytes", 0, MAX_NUMBER),
+            overflow=_choice(table, "x-overflow", *OVERFLOWS),
+            max_priority=_number(table, "x-max-priority", 0, 255),
+            delivery_limit=None if limit == -1 else limit,
+            single_active_consumer=is_single,
+            queue_type=_choice(table, "x-queue-type", CLASSIC, QUORUM),
+            consumer_timeout=timeout if type(timeout) is int and timeout >= 0 else None,
         )
 
     @property
