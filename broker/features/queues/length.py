@@ -12,12 +12,12 @@ from typing import Final
 from broker.features.queues.routing.deaths import Reason
 from broker.features.queues.routing.policies import MAX_NUMBER
 from broker.features.queues.routing.values import QueueRules
-from broker.topic.dispatch.waiting import Wait
 from broker.topic.forwarding.copies import payload_bytes
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import CHUNK_BITS
 from broker.topic.state.state_records import Acknowledged
+from broker.topic.subscriptions.queue_operations import QueueOperations
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.entry import EntryView, indexes_of
@@ -81,18 +81,17 @@ class QueueLength:
     def __init__(
         self,
         subscription: Subscription,
+        operations: QueueOperations,
         log: TopicLog,
         current_rules: Callable[[], Awaitable[QueueRules]],
     ) -> None:
         self._subscription = subscription
-        self._dispatcher = subscription.dispatcher
+        self._operations = operations
         self._log = log
         self._current_rules = current_rules
         self._sizes = _Sizes(subscription.cursor.floor, log.gaps)
         self._epoch: int | None = None
         """The epoch of the sizes. It is None until a limit on bytes needs them."""
-        self._head = self._restarts = 0
-        """No message before this ordinal was waiting at the last drop."""
         self.has_unlimited_consumer = False
         self.expected_credit = 0
         """The credit that consumers are about to send for messages that they have requeued."""
@@ -104,10 +103,7 @@ class QueueLength:
     @property
     def messages(self) -> int:
         """The number of messages that wait for a consumer."""
-        dispatcher, subscription = self._dispatcher, self._subscription
-        leaving = subscription.expiry.dead_lettering_messages
-        leaving += dispatcher.waiting.messages[Wait.DEAD_LETTER]
-        return max(subscription.backlog_messages - dispatcher.in_flight.messages - leaving, 0)
+        return self._operations.ready_messages
 
     def is_full(self, rules: QueueRules) -> bool:
         """Return whether the queue refuses messages, or is as long as at its last overflow."""
@@ -129,9 +125,8 @@ class QueueLength:
     @property
     def _wanted(self) -> int:
         """The number of messages that waiting consumers are about to get."""
-        capacities = map(self._dispatcher.sender.capacity, self._subscription.consumers)
         unlimited = UNLIMITED_MESSAGES * self.has_unlimited_consumer
-        return sum(capacities) + self.expected_credit + unlimited
+        return self._operations.capacity + self.expected_credit + unlimited
 
     async def _room(self, *, for_dropping: bool = False) -> tuple[int, int]:
         """Return how many more messages and bytes fit. Waiting consumers take some at once."""
@@ -153,7 +148,7 @@ class QueueLength:
         if for_dropping and rules.rejects_publishes:
             return 0, 0
         if rules.max_length_bytes is not None:
-            taken = [*self._dispatcher.in_flight.masks().items()]
+            taken = [*self._operations.in_flight_masks().items()]
             taken += subscription.expiry.dead_lettering_masks()
             room_bytes = rules.max_length_bytes - self._sizes.total_bytes + self._sizes.of(taken)
             room_bytes -= unread_bytes
@@ -195,12 +190,12 @@ class QueueLength:
         Those that waiting consumers are about to get are kept.
         """
         expiry = self._subscription.expiry
-        start, kept = self._first_waiting(), list[tuple[int, int]]()
+        start, kept = self._operations.first_ready(), list[tuple[int, int]]()
         while min(await self._room(for_dropping=True)) < 0 and not expiry.full:
             if self._wanted >= self.messages or not (entries := await self._read(start)):
                 return
             room, room_bytes = await self._room(for_dropping=True)
-            in_flight = self._dispatcher.in_flight.masks()
+            in_flight = self._operations.in_flight_masks()
             leaving = dict(expiry.dead_lettering_masks())
             kept = [(first, bit) for first, bit in kept if not bit & in_flight.get(first, 0)]
             wanted, room_bytes = self._wanted, room_bytes + self._sizes.of(kept)
@@ -218,18 +213,10 @@ class QueueLength:
                     room_bytes += self._sizes.of([(first + index, 1)])
                 expiry.discard(entry, dropped, Reason.MAX_LENGTH)
                 self._overflowed(dropped.bit_count(), self.messages)
-                self._head = kept[0][0] if kept else first
+                self._operations.note_first_ready(kept[0][0] if kept else first)
                 if room >= 0 and room_bytes >= 0:
                     return
             start = entries[-1].end_ordinal
-
-    def _first_waiting(self) -> int:
-        dispatcher = self._dispatcher
-        if self._restarts != dispatcher.restarts:
-            self._head, self._restarts = 0, dispatcher.restarts
-        returned = [one.first_ordinal for one in dispatcher.waiting.entries.values()]
-        returned += [one.ordinal for one in dispatcher.sender.redeliveries]
-        return max(min([self._head, *returned]), self._subscription.cursor.floor)
 
 
 def _limits_of(rules: QueueRules) -> tuple[int | None, int | None]:

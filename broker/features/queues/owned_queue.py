@@ -22,6 +22,7 @@ from broker.features.queues.routing.values import Queue, QueueCounts, QueueRules
 from broker.features.queues.ttl_history import NO_TTL, TtlHistory
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.on_done import done
+from broker.topic.subscriptions.queue_operations import QueueOperations
 from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
@@ -76,7 +77,8 @@ class OwnedQueue:
         self.namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
-        self.length = QueueLength(subscription, host.log, self.current_rules)
+        self.operations = QueueOperations(subscription)
+        self.length = QueueLength(subscription, self.operations, host.log, self.current_rules)
         self.length_lock = asyncio.Lock()
         self.dead_letters = ExchangeDeadLetters(
             host, subscription, self.namespace, self._queue, context
@@ -298,13 +300,15 @@ class OwnedQueue:
         self._consumers = dict.fromkeys(ranked)
         if ranked[0] is not active:
             self._leaving[active] = None
-            active.session.permits = 0
+            active.session.revoke_permits()
             self._set_reading(active, False)
             self.settled()
 
     def settled(self) -> None:
         """Let the next single active consumer begin, if the replaced ones hold no messages."""
-        for one in [x for x in self._leaving if x in self._consumers and not x.session.held]:
+        for one in [
+            x for x in self._leaving if x in self._consumers and not x.session.has_in_flight
+        ]:
             del self._leaving[one]
             self.apply_credit(next(iter(self._consumers)))
 
@@ -326,7 +330,7 @@ class OwnedQueue:
         self._clear_expected_credit(consumer)
         if is_leaving:
             self._leaving[consumer] = None
-        consumer.session.permits = 0
+        consumer.session.revoke_permits()
         if self.rules.single_active_consumer and self._consumers:
             self._leaving.pop(first := next(iter(self._consumers)), None)
             self.apply_credit(first)
@@ -354,10 +358,10 @@ class OwnedQueue:
         if (consumer is first and not self._leaving) or (
             consumer in self._consumers and not self.rules.single_active_consumer
         ):
-            if session.permits <= 0 and self.rules.queue_type == QUORUM:
+            if not session.has_permits and self.rules.queue_type == QUORUM:
                 # In a classic queue, a full consumer keeps its place until a message passes it.
-                self.subscription.dispatcher.sender.picker.served(session)
-            session.permits = 0
+                self.operations.serve_last(session)
+            session.revoke_permits()
             self._set_reading(consumer, consumer.limit > session.delivered_messages)
             session.add_permits(max(consumer.limit - session.delivered_messages, 0))
 

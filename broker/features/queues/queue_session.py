@@ -272,7 +272,12 @@ class QueueSession:
         return pb.Response()
 
     def _close_finished(self) -> None:
-        for number in [one for one in self._cancelled if not self._consumers[one].session.held]:
+        finished = [
+            number
+            for number in self._cancelled
+            if not self._consumers[number].session.has_in_flight
+        ]
+        for number in finished:
             self._close_consumer(number)
 
     async def _settle(self, settle: pb.Settle) -> None:
@@ -290,10 +295,10 @@ class QueueSession:
                 acknowledged.append(position)
             elif consumer is not None:
                 if one.kind == pb.Outcome.UNUSED:
-                    self._subscription.dispatcher.sender.put_back_redeliveries()
+                    self._queue.operations.return_unused(consumer.session, position)
                 else:
                     self._queue.requeued(consumer, mask.bit_count())
-                consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
+                    consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
                 self._queue.wake()
         if acknowledged:
             self._acknowledge(acknowledged)
@@ -308,18 +313,9 @@ class QueueSession:
 
     async def _count_earlier_delivery(self, position: MessagePosition, count: int) -> None:
         """Count the return of messages that an earlier owner delivered. Repeating it is safe."""
-        subscription, key = self._subscription, (position.ledger_id, position.entry_id)
-        dispatcher, mask = subscription.dispatcher, position.batch_mask
-        if self._queue.rules.delivery_limit is None or dispatcher.has_untracked:
-            return
-        if not mask & ~dispatcher.outcomes.tracked_mask(key):
-            return
-        with suppress(MagnetarError), short_wait():  # the message then gets one more attempt
-            entry = await subscription.acknowledging.entry_of(position)
-            if entry is not None and position.epoch == subscription.epoch:
-                mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
-                if mask := mask & ~dispatcher.outcomes.tracked_mask(key):
-                    subscription.counts.raise_to(entry.first_ordinal, mask, count)
+        if self._queue.rules.delivery_limit is not None:
+            with suppress(MagnetarError), short_wait():  # the message then gets one more attempt
+                await self._queue.operations.count_delivery(position, count)
 
     def _acknowledge(self, positions: list[MessagePosition]) -> None:
         """Acknowledge messages. Wait for the object store, or the link's publishes would fail."""
@@ -375,9 +371,9 @@ class QueueSession:
             self._track(asyncio.create_task(retry(), name="rejection"))
 
     async def _reject(self, consumer: LinkedConsumer | None, position: MessagePosition) -> None:
-        subscription = self._subscription
+        session = None if consumer is None else consumer.session
         try:
-            entry = await subscription.acknowledging.entry_of(position)
+            await self._queue.operations.reject(session, position, Reason.REJECTED)
         except InvalidArgument:
             return
         except StoreUnavailable:
@@ -385,15 +381,6 @@ class QueueSession:
         except MagnetarError as error:
             self._session.end(error)  # the other broker sends the outcomes again
             raise
-        if entry is None or position.epoch != subscription.epoch:
-            return
-        if consumer is not None:
-            consumer.session.give_back([position])
-        key, first = (entry.ledger_id, entry.entry_id), entry.first_ordinal
-        sent = subscription.dispatcher.in_flight.get(key)
-        others = sum(part.mask for part in sent.parts) if sent else 0
-        mask = position.batch_mask & ~others & ~subscription.cursor.mask(first, entry.count)
-        subscription.expiry.discard(entry, mask, Reason.REJECTED)
 
     async def _flushed(self) -> pb.Response:
         await self._acknowledging.wait()  # those of an earlier owner's messages need a read first

@@ -252,6 +252,19 @@ class ConsumerSession:
     def outgoing_bytes(self) -> int:
         return self._outgoing_bytes
 
+    @property
+    def has_permits(self) -> bool:
+        return self.permits > 0
+
+    @property
+    def has_in_flight(self) -> bool:
+        """Whether the consumer has messages that it has neither acknowledged nor returned."""
+        return bool(self.held)
+
+    def revoke_permits(self) -> None:
+        """Send no more messages until `add_permits` is called."""
+        self.permits = 0
+
     def add_permits(self, messages: int) -> None:
         """Allow the broker to send this many more messages."""
         if not self.closed:

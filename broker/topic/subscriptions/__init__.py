@@ -7,6 +7,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `acknowledging`: applies acknowledgements and makes them durable.
 - `redelivering`: applies negative acknowledgements.
 - `positioning`: starts dispatch at the cursor, and seeks.
+- `queue_operations`: what a queue asks of its subscription.
 - `aborts`: redelivers the inputs of aborted transactions before later messages.
 - `epoch_order`: keeps keys in order across a resize.
 - `start`: chooses the start position of a new subscription.

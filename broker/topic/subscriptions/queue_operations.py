@@ -1,0 +1,103 @@
+"""What a queue asks of its shared subscription, beyond what any consumer can do."""
+
+from __future__ import annotations
+
+from broker.api.requests import MessagePosition
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.waiting import Wait
+from broker.topic.subscriptions.subscription import Subscription
+
+
+class QueueOperations:
+    """Counts and settles the messages of a subscription that serves as a queue.
+
+    Messages are named by their positions, so an earlier owner may have delivered them.
+    """
+
+    def __init__(self, subscription: Subscription) -> None:
+        self._subscription = subscription
+        self._dispatcher = subscription.dispatcher
+        self._head = 0
+        self._head_restarts = 0
+
+    # --- ready messages
+
+    @property
+    def ready_messages(self) -> int:
+        """The size of the backlog, without the messages in flight or being dead-lettered."""
+        taken = self._dispatcher.in_flight.messages
+        taken += self._dispatcher.waiting.messages[Wait.DEAD_LETTER]
+        taken += self._subscription.expiry.dead_lettering_messages
+        return max(self._subscription.backlog_messages - taken, 0)
+
+    def in_flight_masks(self) -> dict[int, int]:
+        """Return bitmaps of the messages in flight, by the first ordinal of their entry."""
+        return self._dispatcher.in_flight.masks()
+
+    def first_ready(self) -> int:
+        """Return an ordinal before which no message is ready."""
+        dispatcher = self._dispatcher
+        if self._head_restarts != dispatcher.restarts:
+            self._head = 0
+            self._head_restarts = dispatcher.restarts
+        returned = [entry.first_ordinal for entry in dispatcher.waiting.entries.values()]
+        returned += [piece.ordinal for piece in dispatcher.sender.redeliveries]
+        return max(min([self._head, *returned]), self._subscription.cursor.floor)
+
+    def note_first_ready(self, ordinal: int) -> None:
+        """Note that a scan from `first_ready` has left no ready message before this ordinal."""
+        self._head = ordinal
+
+    # --- consumers
+
+    @property
+    def capacity(self) -> int:
+        """The number of messages that all consumers together may get now."""
+        return sum(map(self._dispatcher.sender.capacity, self._dispatcher.consumers))
+
+    def serve_last(self, session: ConsumerSession) -> None:
+        """Move a consumer to the end of the round-robin order."""
+        self._dispatcher.sender.picker.served(session)
+
+    # --- outcomes
+
+    def return_unused(self, session: ConsumerSession, position: MessagePosition) -> None:
+        """Redeliver messages that no client has seen, before any later redeliveries."""
+        self._dispatcher.sender.put_back_redeliveries()
+        session.give_back([position])
+
+    async def reject(
+        self, session: ConsumerSession | None, position: MessagePosition, reason: str
+    ) -> None:
+        """Dead-letter messages, except those that are acknowledged or that another consumer has.
+
+        Raises InvalidArgument for an unknown position, or the error of a failed read.
+        """
+        subscription = self._subscription
+        entry = await subscription.acknowledging.entry_of(position)
+        if entry is None or position.epoch != subscription.epoch:
+            return
+        if session is not None:
+            session.give_back([position])
+        sent = self._dispatcher.in_flight.get((entry.ledger_id, entry.entry_id))
+        of_others = sum(part.mask for part in sent.parts) if sent else 0
+        acknowledged = subscription.cursor.mask(entry.first_ordinal, entry.count)
+        subscription.expiry.discard(entry, position.batch_mask & ~of_others & ~acknowledged, reason)
+
+    async def count_delivery(self, position: MessagePosition, count: int) -> None:
+        """Raise the redelivery count of messages that only an earlier owner has delivered.
+
+        Repeating the call is safe. Read errors propagate.
+        """
+        subscription = self._subscription
+        outcomes = self._dispatcher.outcomes
+        key = (position.ledger_id, position.entry_id)
+        mask = position.batch_mask
+        if self._dispatcher.has_untracked or not mask & ~outcomes.tracked_mask(key):
+            return
+        entry = await subscription.acknowledging.entry_of(position)
+        if entry is not None and position.epoch == subscription.epoch:
+            mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
+            mask &= ~outcomes.tracked_mask(key)
+            if mask:
+                subscription.counts.raise_to(entry.first_ordinal, mask, count)
