@@ -65,7 +65,7 @@ class RoutingCounters:
     refused: int = 0
     dead_lettered: int = 0
     discarded: int = 0
-    """Rejected, expired or over a length limit, with no queue to take them as dead letters."""
+    """The rejected, expired or overflowing messages that no queue took as dead letters."""
 
 
 class Owners(Protocol):
@@ -105,7 +105,7 @@ class QueueContext:
     clock: Clock
     owners: Owners
     incarnations: Callable[[], frozenset[str]]
-    """Returns those of the registered brokers."""
+    """Returns the incarnations of the registered brokers."""
     check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
     """Raises IncompatibleSchema if the topic refuses producers without a schema."""
     level: Callable[[], int]

@@ -36,12 +36,7 @@ from broker.features.queues.routing.values import (
 from magnetar.abridge import quoted
 from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
-from magnetar.errors import (
-    InvalidArgument,
-    MagnetarError,
-    ResourceInUse,
-    TopicNotFound,
-)
+from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from metadata.levels import MQTT_EXCHANGE
@@ -254,7 +249,10 @@ class TopologyCoordinator:
         return self._start_finishing(queue)
 
     async def _delete_queue(self, wanted: Queue, conditions: Conditions) -> int:
-        """Return the number of its messages. A `generation` of 0 in `wanted` matches any."""
+        """Delete a queue, and return the number of its messages.
+
+        A `generation` of 0 in `wanted` matches any generation.
+        """
         found = await self._settled_queue(wanted.name)
         if found is None or wanted.generation not in (0, found.generation):
             return 0
@@ -337,7 +335,11 @@ class TopologyCoordinator:
             await clock.sleep(TICK_S)
 
     async def _load_mqtt_topic(self) -> None:
-        """Its last owner may have left messages for the queues, and no device need return (T11)."""
+        """Load the topic of the namespace's MQTT sessions.
+
+        Its last owner may have left messages for the queues, and it is possible that no device
+        reconnects to load it (T11).
+        """
         try:
             async with asyncio.timeout(CHECK_TIMEOUT_S):
                 await self._owners.load_mqtt_topic(self._namespace)

@@ -25,7 +25,7 @@ from metadata.subscriptions import SubscriptionSettings
 
 
 class Queues(TopicFeature):
-    """The queue that a topic is, or the topology that it stores."""
+    """Runs a topic as a queue, or as the store of a namespace's topology."""
 
     records = records.FORMAT
 

@@ -29,7 +29,7 @@ READ_BYTES: Final = 1 << 20
 UNLIMITED_MESSAGES: Final = 10_000
 """How many messages count as taken by a reading consumer that has no prefetch limit."""
 FULL_SHARE: Final = 0.9
-"""Consumers keep making a little room in a queue that still counts as full."""
+"""A queue counts as full down to this share of its length at the last overflow."""
 
 
 class _Sizes:
@@ -91,7 +91,7 @@ class QueueLength:
         self._current_rules = current_rules
         self._sizes = _Sizes(subscription.cursor.floor, log.gaps)
         self._epoch: int | None = None
-        """The epoch of the sizes. It is None until a limit on bytes needs them."""
+        """The subscription's epoch when the sizes were read, or None if they never were."""
         self.has_unlimited_consumer = False
         self.expected_credit = 0
         """The credit that consumers are about to send for messages that they have requeued."""

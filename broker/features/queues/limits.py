@@ -9,7 +9,7 @@ from tenants.policies import MESSAGE_SIZE, TopicPolicies
 
 MAX_BODY_BYTES: Final = 16 << 20
 MAX_BATCH_BYTES: Final = MAX_BODY_BYTES + (1 << 20)
-"""It has room for a message's properties, and for the headers that a dead letter gains."""
+"""This leaves room for a message's properties, and for the headers of a dead letter."""
 MAX_UNACKNOWLEDGED: Final = 500_000
 """Celery's workers hold each task that has a countdown without acknowledging it."""
 

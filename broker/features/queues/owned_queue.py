@@ -35,9 +35,9 @@ MIN_PAUSE_S: Final = 0.03
 PAUSE_PER_SCAN: Final = 5
 RETRY_S: Final = 1.0
 RETURN_S: Final = 30.0
-"""How long an auto-delete queue waits for consumers that it has lost without their cancelling."""
+"""How long an auto-delete queue waits for consumers that were lost without a cancellation."""
 SEAL_S: Final = 10.0
-"""How long a queue stays empty or unused for a deletion with that condition."""
+"""How long publishes and new consumers wait for a deletion with `if-empty` or `if-unused`."""
 POLL_S: Final = 0.05
 WAITING_TTL_MS: Final = 10_000
 """Replaces the shortest time to live while a consumer without a prefetch limit is reading."""
@@ -68,7 +68,7 @@ class OwnedQueue:
         self.subscription = subscription
         self._queue = store.own.queue
         self._policies: Policies | None = None
-        """Those of the namespace, or None while this broker has no lease on them."""
+        """The namespace's policies, or None while this broker has no lease on them."""
         self._applied: QueueRules | None = None
         """The rules by which the waiting messages were last checked."""
         self.clock = context.clock
@@ -89,7 +89,7 @@ class OwnedQueue:
         self._consumers: dict[LinkedConsumer, None] = {}
         self._unlimited: set[LinkedConsumer] = set()
         self._leaving: dict[LinkedConsumer, None] = {}
-        """The next single active consumer waits for their messages, to keep the order."""
+        """The replaced consumers, whose messages the next single active consumer waits for."""
         self.redelivered_below = host.log.end_ordinal if store.own.has_delivered else 0
         """An earlier owner may have delivered the messages before this ordinal."""
         self.last_redelivery = 0, 0
@@ -202,9 +202,10 @@ class OwnedQueue:
         self._was_paused |= not self._overrides.may_dispatch
 
     def _new_overrides(self) -> QueueOverrides:
-        """Without a lease, use the declared limits, which a policy can only lower (Q7).
+        """Return the subscription's settings that follow from the queue's rules.
 
-        Dispatch pauses while it could deliver a message that a policy has ended.
+        Without a lease, the declared limits apply, which a policy can only lower (Q7). Dispatch
+        pauses while it could deliver a message that a new policy discards.
         """
         queue, is_current = self._queue, self._policies is not None
         base, rules = self.host.policies, queue.rules if is_current else queue.declared
@@ -247,7 +248,7 @@ class OwnedQueue:
 
     @property
     def attached(self) -> list[LinkedConsumer]:
-        """The consumers of the links. With a single active consumer, that is first."""
+        """The consumers of all links. A single active consumer comes first."""
         return [*self._consumers]
 
     @property
@@ -366,7 +367,10 @@ class OwnedQueue:
             session.add_permits(max(consumer.limit - session.delivered_messages, 0))
 
     def _set_reading(self, consumer: LinkedConsumer, is_reading: bool) -> None:
-        """Keep messages from being discarded only because credit takes time to arrive."""
+        """Note whether a consumer without a prefetch limit is reading.
+
+        While one is, messages are not discarded only because its credit takes time to arrive.
+        """
         if is_reading and consumer.attach.is_unlimited:
             self._unlimited.add(consumer)
         else:

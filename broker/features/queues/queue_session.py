@@ -318,7 +318,10 @@ class QueueSession:
                 await self._queue.operations.count_delivery(position, count)
 
     def _acknowledge(self, positions: list[MessagePosition]) -> None:
-        """Acknowledge messages. Wait for the object store, or the link's publishes would fail."""
+        """Acknowledge messages, and retry while the object store is unavailable.
+
+        An error would end the link, and fail its publishes too.
+        """
         loop = asyncio.get_running_loop()
         result: asyncio.Future[MagnetarError | None] = loop.create_future()
         self._track(result)
@@ -432,7 +435,10 @@ class QueueSession:
 
 
 def _client_of(attach: pb.Attach) -> ClientInfo | None:
-    """Return None for the consumer of `basic.get`, and for one at a broker of release 0.3."""
+    """Describe a consumer's client.
+
+    Return None for the consumer of `basic.get`, and for one at a broker of release 0.3.
+    """
     if not attach.address:
         return None
     return ClientInfo(

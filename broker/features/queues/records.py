@@ -31,7 +31,7 @@ class LeasesChanged(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class QueueSet(FeatureRecord):
-    """The queue that a topic is. None means that it has stopped being one."""
+    """Records that a topic serves as a queue. If `queue` is None, it no longer does."""
 
     queue: Queue | None
     owns_topic: bool = False
@@ -60,7 +60,7 @@ class _Kind(IntEnum):
 
 
 class QueueStore:
-    """The result of a topic's `QueueRecord`s."""
+    """The state that results from applying a topic's `QueueRecord`s."""
 
     __slots__ = ("has_leases", "own", "topology", "ttls")
 

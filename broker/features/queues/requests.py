@@ -109,7 +109,7 @@ class ExchangeRequests:
         self._timeout_s = context.settings.exchanges.timeout_s
         self.router = router
         self.topic_stats: Callable[[str], Awaitable[TopicStats]] | None = None
-        """`broker.service.administration` sets it when the broker starts."""
+        """Returns a topic's statistics. `broker.service.administration` sets this at the start."""
         self._access.find_queue = self._find_queue
 
     @asynccontextmanager
@@ -283,7 +283,10 @@ class ExchangeRequests:
     async def _check_alternate(
         self, principal: Principal, namespace: str, name: str, alternate: str
     ) -> None:
-        """As in RabbitMQ, patterns must allow the alternate exchange only if that is new."""
+        """Check the permissions for declaring an exchange with an alternate exchange.
+
+        As in RabbitMQ, patterns are not checked if the exchange has this alternate already.
+        """
         found = (await self._declared(namespace)).exchanges.get(name) if self._access.on else None
         pattern = ANY_PATTERN if found and found.alternate == alternate else ""
         await self._on_exchange(
@@ -454,13 +457,13 @@ class ExchangeRequests:
     async def count(
         self, principal: Principal, namespace: str, name: str, connection: str = ""
     ) -> QueueCounts:
-        """Count a queue's messages and consumers. With a connection, this counts as a use."""
+        """Count a queue's messages and consumers. A connection's request postpones its expiry."""
         link = await self.link(principal, "queues.get", namespace, name, connection)
         async with self.in_time():
             return await link.count(Count(is_use=bool(connection)))
 
     async def inspect(self, principal: Principal, namespace: str, queue: Queue) -> QueueCounts:
-        """Count any queue, even an exclusive one. This is no use of it, so it may still expire."""
+        """Count any queue, even an exclusive one, without postponing its expiry."""
         await self._on_queue(principal, "queues.get", namespace, queue.name)
         async with self.in_time():
             return await self.router.link(namespace, queue).count(Count())
@@ -528,7 +531,10 @@ class ExchangeRequests:
             await access.check_not_denied(principal, PRODUCE, queue_resource(namespace, name))
 
     async def _check_any_queue(self, principal: Principal, namespace: str) -> None:
-        """A message that is routed later, without its publisher, can reach any queue."""
+        """Raise Unauthorized if an ACL denies the caller writing to any queue.
+
+        A message that is routed later, without its publisher, can reach all of them.
+        """
         await self._access.check_not_denied(principal, PRODUCE, Resource.named(namespace=namespace))
 
     def route_now(
@@ -691,26 +697,29 @@ def check_size(size_bytes: int, max_bytes: int) -> None:
 
 
 def publish_resource(namespace: str, key: str | None) -> Resource:
-    """The default exchange needs the permission for the queue, or for all if there is no key."""
+    """Return the resource whose permission is needed to publish to the default exchange.
+
+    That is the queue which the key names, or the whole namespace if there is no key.
+    """
     found = Resource.of(named_topic(namespace, key)) if key else Resource.named(namespace=namespace)
     return replace(found, routing_name=DEFAULT_EXCHANGE)
 
 
 def exchange_resource(namespace: str, exchange: str) -> Resource:
-    """Return what stands for an exchange in permissions."""
+    """Return the resource by which permissions name an exchange."""
     found = Resource.of(exchange_topic(namespace, exchange))
     return replace(found, routing_name=exchange or DEFAULT_EXCHANGE)
 
 
 def queue_resource(namespace: str, queue: str) -> Resource:
-    """All queues for direct replies have one name in grants."""
+    """Return the resource by which permissions name a queue. Direct replies share one name."""
     name = REPLY_TO if queue.startswith(REPLY_PREFIX) else queue
     found = Resource.of(named_topic(namespace, name), SUBSCRIPTION, is_fixed=True)
     return replace(found, routing_name=name)
 
 
 def _for_queue(queue: str, operation: str) -> str:
-    """A producer may consume the direct replies to its requests."""
+    """Return the operation to authorize. A producer may consume its own direct replies."""
     return "queues.get" if queue.startswith(REPLY_PREFIX) else operation
 
 

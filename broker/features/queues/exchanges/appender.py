@@ -120,7 +120,7 @@ class Appender:
             asyncio.get_running_loop().call_soon(self._send)
 
     def remove(self, publisher: Publisher) -> None:
-        """Tell the owner that a publisher no longer counts."""
+        """Tell the owner that a publisher no longer counts as a producer of the queue."""
         self._counted.discard(publisher)
         publisher.counted_by.pop(self, None)
         self._link.send(Request(publisher_left=publisher.id))

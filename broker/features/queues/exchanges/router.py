@@ -1,4 +1,4 @@
-"""A broker's followers and links. It checks no permissions."""
+"""Connects a broker to coordinators and queues, without checking permissions."""
 
 from __future__ import annotations
 
@@ -269,7 +269,7 @@ class Router:
         self.publish(namespace, [queue], message, on_done, is_retried=True)
 
     def _new_link(self, namespace: str, queue: Queue, *, create: bool = False) -> QueueLink:
-        """Return a link that does not call the coordinator, which is waiting for it."""
+        """Return a link for the coordinator's requests. It never calls the waiting coordinator."""
         find_owner = partial(self._locator.owner_of, namespace, queue, create)
         return QueueLink(self._context, namespace, queue, find_owner, create=create)
 

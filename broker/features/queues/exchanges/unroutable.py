@@ -8,7 +8,7 @@ from typing import Final
 from broker.features.queues.routing.message import Message, properties_of
 
 MAX_EXCHANGES: Final = 1_000
-"""Above it, the exchange whose last such message is the oldest is forgotten."""
+"""With more exchanges, the one whose last unroutable message is the oldest is forgotten."""
 MAX_KEYS: Final = 5
 MAX_PROPERTIES_BYTES: Final = 4 << 10
 """Larger properties are not kept."""

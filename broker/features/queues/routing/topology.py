@@ -91,7 +91,7 @@ class Topology:
         return (one for matcher in self._from.values() for one in matcher.bindings)
 
     def check_key(self, binding: Binding) -> None:
-        """Raise InvalidArgument if a binding's exchange needs a weight, and its key is none."""
+        """Raise InvalidArgument if a binding's key must be a weight, but is not a valid one."""
         source = self.exchanges.get(binding.source)
         if source is not None and source.match_type is MatchType.HASH:
             weight_of(binding)

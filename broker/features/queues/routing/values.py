@@ -62,7 +62,7 @@ class Exchange:
     internal: bool = False
     arguments: bytes = b""
     policies: Policies = field(default=NO_POLICIES, compare=False, repr=False)
-    """Those of its namespace. The topology sets them."""
+    """The namespace's policies, which the topology sets."""
 
     @cached_property
     def matched(self) -> Matched:
@@ -199,7 +199,7 @@ class Queue:
     """Distinguishes this queue from an earlier one with the same name."""
     state: QueueState = QueueState.ACTIVE
     policies: Policies = field(default=NO_POLICIES, compare=False, repr=False)
-    """Those of its namespace. They are stored in the topology, and not with the queue."""
+    """The namespace's policies. They are stored in the topology, and not with the queue."""
     declarer: str = field(default="", compare=False)
     """The role that declared it with a dead-letter exchange. Only the topology stores it."""
 
@@ -316,7 +316,7 @@ class QueueCounts(NamedTuple):
     """The numbers of a queue's messages and consumers, and why its dead letters wait."""
 
     messages: int = 0
-    """Without those that consumers have received and not yet acknowledged."""
+    """The number of ready messages. Those that consumers have received do not count."""
     consumers: int = 0
     dead_letter_problem: str = ""
 
