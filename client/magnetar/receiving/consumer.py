@@ -264,7 +264,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if self._end is not None:
             raise self._end
         if transaction is not None:
-            group = self._acknowledge_in(transaction, message, cumulative=False)
+            group = self._transactions.acknowledge(transaction, message, cumulative=False)
         elif self._cluster and self._is_foreign(message):
             return dropped()
         else:
@@ -309,7 +309,9 @@ class TopicConsumer(ConsumerLink, Consumer):
         position = message_id.ledger_id, message_id.entry_id
         epoch = self._queue.abort_epoch_of(position, message_id.batch_index)
         if transaction is not None:
-            group = self._acknowledge_in(transaction, message_id, cumulative=True, epoch=epoch)
+            group = self._transactions.acknowledge(
+                transaction, message_id, cumulative=True, epoch=epoch
+            )
         elif self._is_foreign(message):
             return dropped()
         else:
@@ -348,92 +350,9 @@ class TopicConsumer(ConsumerLink, Consumer):
         for position, bits in self._queue.unacknowledged().items():
             self._returns.add(position, bits, Terms())
 
-    # Calls from transactions.
-
     @cached_property
-    def _calls(self) -> OwnerCalls:
-        return OwnerCalls(self._connections, self.topic)
-
-    def _acknowledge_in(
-        self,
-        transaction: Transaction,
-        one: Message | MessageId,
-        *,
-        cumulative: bool,
-        epoch: int = 0,
-    ) -> Acknowledgement:
-        try:
-            return acknowledge_in(transaction, self, one, cumulative=cumulative, abort_epoch=epoch)
-        except TransactionAborted:  # it would otherwise depend on timing whether these come again
-            check_topic(one, self.topic)
-            self._offer.withdraw()
-            places = self._places_of(group_of(one, cumulative=cumulative)).items()
-            if held := {at: x for at, bits in places if (x := bits & self._queue.held_at(at))}:
-                self._return_aborted(held)
-                if self._keeps_order:
-                    self._give_back_queued()
-            raise
-
-    @property
-    def _keeps_order(self) -> bool:
-        return self._options.holds_keys or not self._options.is_shared
-
-    def _prepare(self, group: Group, request: pb.AcknowledgeInTransactionRequest) -> None:
-        request.subscription, request.consumer_name = self.subscription_name, self.consumer_name
-        queue = self._queue
-        expanded = pb.ConsumeRequest(in_hand=request.individual)
-        for one in expanded.in_hand if self._stream is not None else ():
-            position = one.ledger_id, one.entry_id
-            one.append_time_ms = queue.time_to_check(position, one.append_time_ms)
-        queue.chunks.expand(expanded)
-        del request.individual[:]
-        request.individual.extend(expanded.in_hand)
-        # From now on an abort may redeliver them, so the queue must not take them for repeats.
-        for position, bits in self._places_of(group).items():
-            queue.given_back(position, bits)
-        self.poison_guard.settled.wake()
-
-    def _committed(self, group: Group) -> None:
-        for position, bits in self._places_of(group).items():
-            self._queue.acknowledged(position, bits)
-
-    async def _redeliver(self, group: Group) -> None:
-        if self._end is None:
-            self._offer.withdraw()
-            self._return_aborted(self._places_of(group))
-
-    def _return_aborted(self, places: dict[Position, int]) -> None:
-        # A function acknowledges only the messages that it has handled without a failure.
-        terms = UNPROCESSED if self.poison_guard.for_handlers else Terms(0, ABORTED_REASON)
-        for position, bits in places.items():
-            self._returns.add(position, None if bits < 0 else bits, terms)
-
-    async def _follow_abort(self) -> None:
-        if self._keeps_order and self._stream is not None and self._queue.abort_epoch:
-            with suppress(MagnetarError, TimeoutError):
-                async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
-                    await self.begin(())  # its response follows the broker's notice of the abort
-
-    def _keys_aborted(self, keys: Iterable[str]) -> None:
-        self._returns.return_keys(keys)
-        self._wake()
-
-    def _places_of(self, group: Group) -> dict[Position, int]:
-        """Return a group's messages that are neither from before a seek nor from another site."""
-        if group.cluster != self._queue.cluster:
-            return {}
-
-        def is_current(one: MessageId) -> bool:
-            return (epoch := epoch_of(one)) is None or epoch >= self._queue.epoch
-
-        found: dict[Position, int] = {}
-        if (last := group.cumulative) is not None and is_current(last):
-            position = last.ledger_id, last.entry_id
-            group.covered = group.covered or self._queue.held_up_to(position, last.batch_index)
-            found |= group.covered
-        for position, bits in map(_place, filter(is_current, group.individual)):
-            found[position] = found.get(position, 0) | (-1 if bits is None else bits)
-        return found
+    def _transactions(self) -> _Transactions:
+        return _Transactions(self)
 
     # The subscription.
 
@@ -609,6 +528,10 @@ class TopicConsumer(ConsumerLink, Consumer):
             if self.poison_guard.needed:
                 self.poison_guard.settled.wake()
 
+    def _keys_aborted(self, keys: Iterable[str]) -> None:
+        self._returns.return_keys(keys)
+        self._wake()
+
     def _active_changed(self, active: bool) -> None:
         if not active:
             self._give_back_queued()
@@ -648,6 +571,99 @@ class TopicConsumer(ConsumerLink, Consumer):
                 self._options.on_active_changed(self, active)
             except Exception:
                 _log.exception("on_active_changed of a consumer of %s failed", self.topic)
+
+
+class _Transactions:
+    """Acknowledges one consumer's messages in transactions, and follows their commits and aborts.
+
+    It is the consumer's `transactional_acknowledgements.Source`.
+    """
+
+    def __init__(self, consumer: TopicConsumer) -> None:
+        self._consumer = consumer
+        self._queue = consumer._queue
+        self._returns = consumer._returns
+        self._calls = OwnerCalls(consumer._connections, consumer.topic)
+        self._keeps_order = consumer._options.holds_keys or not consumer._options.is_shared
+
+    def acknowledge(
+        self,
+        transaction: Transaction,
+        message: Message | MessageId,
+        *,
+        cumulative: bool,
+        epoch: int = 0,
+    ) -> Acknowledgement:
+        try:
+            return acknowledge_in(
+                transaction, self, message, cumulative=cumulative, abort_epoch=epoch
+            )
+        except TransactionAborted:  # it would otherwise depend on timing whether these come again
+            check_topic(message, self._consumer.topic)
+            self._consumer._offer.withdraw()
+            places = self._places_of(group_of(message, cumulative=cumulative)).items()
+            if held := {at: x for at, bits in places if (x := bits & self._queue.held_at(at))}:
+                self._return_aborted(held)
+                if self._keeps_order:
+                    self._consumer._give_back_queued()
+            raise
+
+    def _prepare(self, group: Group, request: pb.AcknowledgeInTransactionRequest) -> None:
+        request.subscription = self._consumer.subscription_name
+        request.consumer_name = self._consumer.consumer_name
+        queue = self._queue
+        expanded = pb.ConsumeRequest(in_hand=request.individual)
+        for one in expanded.in_hand if self._consumer._stream is not None else ():
+            position = one.ledger_id, one.entry_id
+            one.append_time_ms = queue.time_to_check(position, one.append_time_ms)
+        queue.chunks.expand(expanded)
+        del request.individual[:]
+        request.individual.extend(expanded.in_hand)
+        # From now on an abort may redeliver them, so the queue must not take them for repeats.
+        for position, bits in self._places_of(group).items():
+            queue.given_back(position, bits)
+        self._consumer.poison_guard.settled.wake()
+
+    def _committed(self, group: Group) -> None:
+        for position, bits in self._places_of(group).items():
+            self._queue.acknowledged(position, bits)
+
+    async def _redeliver(self, group: Group) -> None:
+        if self._consumer._end is None:
+            self._consumer._offer.withdraw()
+            self._return_aborted(self._places_of(group))
+
+    def _return_aborted(self, places: dict[Position, int]) -> None:
+        # A function acknowledges only the messages that it has handled without a failure.
+        terms = (
+            UNPROCESSED if self._consumer.poison_guard.for_handlers else Terms(0, ABORTED_REASON)
+        )
+        for position, bits in places.items():
+            self._returns.add(position, None if bits < 0 else bits, terms)
+
+    async def _follow_abort(self) -> None:
+        if self._keeps_order and self._consumer._stream is not None and self._queue.abort_epoch:
+            with suppress(MagnetarError, TimeoutError):
+                async with asyncio.timeout(self._calls.connections.settings.attempt_timeout_s):
+                    # The response follows the broker's notice of the abort.
+                    await self._consumer.begin(())
+
+    def _places_of(self, group: Group) -> dict[Position, int]:
+        """Return a group's messages that are neither from before a seek nor from another site."""
+        if group.cluster != self._queue.cluster:
+            return {}
+
+        def is_current(one: MessageId) -> bool:
+            return (epoch := epoch_of(one)) is None or epoch >= self._queue.epoch
+
+        found: dict[Position, int] = {}
+        if (last := group.cumulative) is not None and is_current(last):
+            position = last.ledger_id, last.entry_id
+            group.covered = group.covered or self._queue.held_up_to(position, last.batch_index)
+            found |= group.covered
+        for position, bits in map(_place, filter(is_current, group.individual)):
+            found[position] = found.get(position, 0) | (-1 if bits is None else bits)
+        return found
 
 
 class _Topic:
