@@ -102,19 +102,15 @@ class SharedSettings:
         InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
-        shared = [one for one in theirs if one.key not in _LOCAL]
-        if dropped := {one for one in shared if one.key.startswith(_ACL) and one.value == "null"}:
-            shared = [one for one in shared if one not in dropped]
-            _log.warning("%s: cluster %s ignores the ACLs; upgrade it", name, min(dropped).cluster)
-        if self._level() < ACLS:  # an older broker's merge would later count as their deletion
-            shared = [one for one in shared if not one.key.startswith(_ACL)]
+        is_topic = "://" in name
+        shared = self._shareable(name, theirs)
 
         async def attempt() -> list[Stamped]:
             record, version = await self._read(path, empty if create else None)
             before = encode_record(record)
             mark = await self._marks.get(name)
             offered = await self._after_deletion(name, mark, shared)
-            if version is None and "://" not in name and offered != shared:
+            if version is None and not is_topic and offered != shared:
                 raise InvalidArgument(
                     f"cannot replicate the settings of {name}: it was deleted in cluster"
                     f" {own_name}; create it there again, or stop replicating it to that cluster"
@@ -123,26 +119,35 @@ class SharedSettings:
             offered = [one for one in offered if one.time_ms > ended.get(one.key, -1)]
             now_ms = max(self._clock.wall_ms(), max([mark.policies_ms, *ended.values()]) + 1)
             settings = _stamped(record, changes or {}, own_name, now_ms)
-            if sender and (version is not None or "://" in name):
+            if sender and (version is not None or is_topic):
                 offered = await self._while_listed(name, sender, offered, settings, record)
-            if version is None and "://" in name and not offered:
+            if version is None and is_topic and not offered:
                 return []
-            if STAMPS not in record:  # its policies were stamped just now, but may be of any age
-                for one in offered:
-                    if one.key.startswith(POLICY):
-                        settings.pop(one.key, None)
-            later = [one for one in offered if one > settings.get(one.key, ())]
-            settings.update((one.key, one) for one in later)
+            later = _take_later(settings, offered, has_stamps=STAMPS in record)
             after = _checked(name, record, settings.values())
-            if version is None:
-                await create_settled(self._store, path, after)
-            elif after != before:
-                await put_settled(self._store, path, after, version)
+            await self._write(path, version, before=before, after=after)
             for one in later:
                 _log.info("%s: cluster %s set %s to %s", name, one.cluster, one.key, one.value)
             return [*settings.values()]
 
         return await retry_on_conflict(attempt, f"the settings of {name}")
+
+    def _shareable(self, name: str, theirs: Iterable[Stamped]) -> list[Stamped]:
+        """Return a peer's settings without local policies, and without ACLs that it is unsafe to
+        merge because one of the clusters runs an older release.
+        """
+        shared = [setting for setting in theirs if setting.key not in _LOCAL]
+        dropped = {
+            setting
+            for setting in shared
+            if setting.key.startswith(_ACL) and setting.value == "null"
+        }
+        if dropped:
+            shared = [setting for setting in shared if setting not in dropped]
+            _log.warning("%s: cluster %s ignores the ACLs; upgrade it", name, min(dropped).cluster)
+        if self._level() < ACLS:  # an older broker's merge would later count as their deletion
+            shared = [setting for setting in shared if not setting.key.startswith(_ACL)]
+        return shared
 
     async def _after_deletion(
         self, name: str, mark: DeletionMark, offered: list[Stamped]
@@ -209,6 +214,12 @@ class SharedSettings:
                 await self._store.get(paths.tenant(default["tenant"]))
             return dict(default), None
         return RecordReader("settings", stored.value).rest(), stored.version
+
+    async def _write(self, path: str, version: int | None, *, before: bytes, after: bytes) -> None:
+        if version is None:
+            await create_settled(self._store, path, after)
+        elif after != before:
+            await put_settled(self._store, path, after, version)
 
 
 def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:
@@ -286,6 +297,23 @@ def _stamped(
             time_ms, cluster = now_ms, own_name
         found[key] = Stamped(time_ms, cluster, key, value)
     return found
+
+
+def _take_later(
+    settings: dict[str, Stamped], offered: list[Stamped], *, has_stamps: bool
+) -> list[Stamped]:
+    """Update `settings` with the offered settings that changed later, and return those.
+
+    If the record had no stamps, its policies were stamped just now but may be of any age. The
+    peer's policies then win.
+    """
+    if not has_stamps:
+        for setting in offered:
+            if setting.key.startswith(POLICY):
+                settings.pop(setting.key, None)
+    later = [setting for setting in offered if setting > settings.get(setting.key, ())]
+    settings.update((setting.key, setting) for setting in later)
+    return later
 
 
 def _checked(name: str, record: Mapping[str, Any], settings: Iterable[Stamped]) -> bytes:

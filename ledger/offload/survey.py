@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 
 from ledger.offload.generations import Generations
 from ledger.offload.missing import MissingObject
@@ -49,10 +50,7 @@ async def survey(
     are needed, because one of them may be about to be recorded.
     """
     has_marker = await store.check_marker()
-    uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
-    async for upload in store.list():
-        if wanted is None or wanted(upload):
-            uploads[upload.ledger_id].append(upload)
+    uploads = await _uploads_by_ledger(store, wanted)
     if uploads and has_marker:
         await ObjectStoreRepository(metadata).sync()
     found = Survey(generations := await Generations.read(metadata))
@@ -60,35 +58,57 @@ async def survey(
     if not (uploads or seeks_missing):
         return found
     markers = uploads.pop(NO_LEDGER_ID, [])
-    for of_ledger in uploads.values():
-        for upload in of_ledger:
-            found.objects[upload.generation] += 1
-            found.size_bytes[upload.generation] += upload.size_bytes
+    for upload in chain.from_iterable(uploads.values()):
+        found.objects[upload.generation] += 1
+        found.size_bytes[upload.generation] += upload.size_bytes
     claims = await UnclaimedLedgers(metadata).claims()
     async for topic in all_topics(metadata):
         for info in () if topic.deleting else topic.ledgers:
             of_ledger = uploads.pop(info.ledger_id, [])
-            found.unneeded += _superseded(info, of_ledger, generations.own)
+            _classify_listed(found, topic.name, info, of_ledger)
             if seeks_missing and info.offload and len(found.missing) < MAX_MISSING:
                 sizes = {upload.name: upload.size_bytes for upload in of_ledger}
                 if sizes.get(info.offload.name) != info.offload.size_bytes:
                     key = (await store.object(info.ledger_id, info.offload.name)).key
                     found.missing.append(MissingObject(topic.name, key, info.on_bookies))
-            if info.on_bookies and any(one.generation != generations.own for one in of_ledger):
-                found.maybe_moved.append((topic.name, info))
     for ledger_id, of_ledger in uploads.items():
-        claim, finished = claims.get(ledger_id), [one for one in of_ledger if one.is_finished]
-        if claim is None and any(map(generations.may_be_unclaimed, finished)):
-            claim = Claim.OPEN
-        if claim is Claim.ADOPTING:
-            found.adopting.append(ledger_id)
-        elif claim is Claim.OPEN and finished:
-            found.unclaimed[ledger_id] = finished
-        else:
-            found.unneeded += of_ledger
+        _classify_unlisted(found, ledger_id, of_ledger, claims.get(ledger_id))
     if not found.unclaimed:  # or a newer backup may name one, as a copy may name an older one
         found.unneeded += [one for one in markers if one.generation == generations.own]
     return found
+
+
+async def _uploads_by_ledger(
+    store: OffloadStore, wanted: Callable[[Upload], bool] | None
+) -> dict[LedgerId, list[Upload]]:
+    uploads: defaultdict[LedgerId, list[Upload]] = defaultdict(list)
+    async for upload in store.list():
+        if wanted is None or wanted(upload):
+            uploads[upload.ledger_id].append(upload)
+    return uploads
+
+
+def _classify_listed(found: Survey, topic: str, info: LedgerInfo, of_ledger: list[Upload]) -> None:
+    """Add the objects of a ledger that a topic lists to the survey."""
+    own = found.generations.own
+    found.unneeded += _superseded(info, of_ledger, own)
+    if info.on_bookies and any(upload.generation != own for upload in of_ledger):
+        found.maybe_moved.append((topic, info))
+
+
+def _classify_unlisted(
+    found: Survey, ledger_id: LedgerId, of_ledger: list[Upload], claim: Claim | None
+) -> None:
+    """Add the objects of a ledger that no topic lists to the survey."""
+    finished = [upload for upload in of_ledger if upload.is_finished]
+    if claim is None and any(map(found.generations.may_be_unclaimed, finished)):
+        claim = Claim.OPEN
+    if claim is Claim.ADOPTING:
+        found.adopting.append(ledger_id)
+    elif claim is Claim.OPEN and finished:
+        found.unclaimed[ledger_id] = finished
+    else:
+        found.unneeded += of_ledger
 
 
 def _superseded(info: LedgerInfo, uploads: Sequence[Upload], own: str) -> list[Upload]:

@@ -1068,7 +1068,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "copy_not_sent_again_after_restore",
         "G9: a link does not notice that the peer has lost confirmed messages",
-        ("broker/topic/replication/comparison.py", "lost or is_first or", "is_first or"),
+        ("broker/topic/replication/comparison.py", "bool(lost) or is_first", "is_first"),
         workload="sites",
     ),
     _mutant(
@@ -2137,8 +2137,8 @@ CATALOG: tuple[Mutant, ...] = (
         "O3: the sweep deletes what was uploaded after it read the topics",
         (
             "ledger/offload/survey.py",
-            "    uploads: defaultdict[",
-            "    topics = [one async for one in all_topics(metadata)]\n    uploads: defaultdict[",
+            "    uploads = await ",
+            "    topics = [one async for one in all_topics(metadata)]\n    uploads = await ",
         ),
         (
             "ledger/offload/survey.py",

@@ -177,6 +177,7 @@ class TopicScanner:
         return chosen is not None and chosen.broker_id == self._broker_id
 
     async def _is_due(self, name: TopicName, record: TopicRecord, topics: TopicRepository) -> bool:
+        """Return whether this broker must load the topic now, or finish its deletion."""
         if self._registry.is_busy_with(name.full):
             return False
         owner = record.owner
@@ -196,6 +197,12 @@ class TopicScanner:
             return True
         if record.compaction.target:
             return True
+        return await self._is_due_by_policies(name, record, topics)
+
+    async def _is_due_by_policies(
+        self, name: TopicName, record: TopicRecord, topics: TopicRepository
+    ) -> bool:
+        """Return whether an unowned topic may have data to offload, delete or compact."""
         has_runs = record.compaction.run is not None or record.compaction.owed.ledgers
         if record.oldest_ledger == NO_LEDGER_ID and not has_runs:
             return False
@@ -209,7 +216,11 @@ class TopicScanner:
             to_upload(record, policies, now_ms) or to_free(record, policies, now_ms)
         ):
             return True
-        dues_ms = [*dues_ms_of(record, policies), *_compaction_dues_ms(record, policies, now_ms)]
+        dues_ms = [
+            *dues_ms_of(record, policies),
+            *_compaction_dues_ms(record, policies, now_ms),
+            *_compacted_expiry_dues_ms(record, policies, now_ms),
+        ]
         oldest, visited_ms = self._visited.get(name.full, (NO_LEDGER_ID, 0))
         if oldest != record.oldest_ledger or now_ms - visited_ms >= REVISIT_MS:
             visited_ms = 0
@@ -256,18 +267,20 @@ def dues_ms_of(record: TopicRecord, policies: TopicPolicies) -> list[int]:
 
 
 def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: int) -> Iterator[int]:
-    """Yield when compaction or the expiry of compacted messages is due. An unknown age is due."""
-    run, known = record.compaction.run, record.unloaded or UnloadedState(0)
+    """Yield the times at which compaction is due. It is due now if a message's age is unknown."""
+    run = record.compaction.run
+    known = record.unloaded or UnloadedState(0)
     if record.compaction.owed.ledgers:  # their clients expire only while the topic is loaded
         yield 1
     last_compacted = (NO_LEDGER_ID, -1) if run is None else run.last_entry
     uncompacted = [
         one for one in record.ledgers if (one.ledger_id, one.entries - 1) > last_compacted
     ]
-    if 0 < threshold_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+    uncompacted_bytes = sum(ledger.size_bytes for ledger in uncompacted)
+    if 0 < threshold_bytes(policies, run) <= uncompacted_bytes:
         yield uncompacted[-1].closed_ms
         yield uncompacted[-1].closed_ms + policies.compaction_min_lag_ms
-    if dirty_bytes(policies, run) <= sum(one.size_bytes for one in uncompacted):
+    if dirty_bytes(policies, run) <= uncompacted_bytes:
         for wait_ms in (policies.max_ledger_age_ms, policies.compaction_min_lag_ms):
             yield uncompacted[-1].closed_ms + wait_ms
     if policies.compaction_max_lag_ms:
@@ -277,6 +290,14 @@ def _compaction_dues_ms(record: TopicRecord, policies: TopicPolicies, now_ms: in
             yield oldest_ms + lag_ms if oldest_ms else now_ms
         if run is not None and record.compaction.erased_below < run.horizon:
             yield run.compacted_ms
+
+
+def _compacted_expiry_dues_ms(
+    record: TopicRecord, policies: TopicPolicies, now_ms: int
+) -> Iterator[int]:
+    """Yield the times at which compacted messages expire, or `now_ms` if their age is unknown."""
+    run = record.compaction.run
+    known = record.unloaded or UnloadedState(0)
     if run is not None and policies.expires_compacted and not policies.expiry_suspended:
         if UNLIMITED < policies.retention_bytes < run.size_bytes:
             yield run.compacted_ms

@@ -143,11 +143,7 @@ class Cluster:
             return wire.DescribeTopicPartitionsResponse(
                 topics=[wire.DescribedTopic(Code.INVALID_REQUEST, x.name) for x in request.topics]
             )
-        if names:
-            found, results = await self._by_name([x for x in names if x >= cursor.name], False)
-        else:
-            found = [one for one in await client.describe_all() if one.name.local >= cursor.name]
-            results = []
+        found, results = await self._topics_from(cursor.name, names)
         refused = Code.TOPIC_AUTHORIZATION_FAILED  # Kafka reports these on the first page
         failed = dict.fromkeys((x.name or "" for x in results if x.error != refused), None)
         page, following = _page(
@@ -159,18 +155,17 @@ class Cluster:
             results = [x for x in results if x.error == refused or (x.name or "") < following.name]
         results += await self._described(page)
         await self._add_operations(results)
-        topics = [
-            wire.DescribedTopic(
-                x.error,
-                x.name,
-                x.topic_id,
-                x.is_internal,
-                [*map(_without_error, x.partitions)],
-                x.operations,
-            )
-            for x in sorted(results, key=lambda one: one.name or "")
-        ]
-        return wire.DescribeTopicPartitionsResponse(0, topics, following)
+        results.sort(key=lambda topic: topic.name or "")
+        return wire.DescribeTopicPartitionsResponse(0, [*map(_described_topic, results)], following)
+
+    async def _topics_from(
+        self, first: str, names: set[str]
+    ) -> tuple[list[TopicDescription], list[TopicMetadata]]:
+        """Return the topics from the name `first` on, and the errors. No names means all topics."""
+        if names:
+            return await self._by_name([name for name in names if name >= first], may_create=False)
+        topics = await self._client.describe_all()
+        return [topic for topic in topics if topic.name.local >= first], []
 
     def _nodes(self) -> tuple[list[Node], int]:
         """Return the nodes, and the id of the one to which clients send admin requests."""
@@ -261,6 +256,17 @@ class Cluster:
             )
             return FoundCoordinator(key, error=code, message=message)
         return FoundCoordinator(key, node.node_id, node.host, node.port)
+
+
+def _described_topic(topic: TopicMetadata) -> wire.DescribedTopic:
+    return wire.DescribedTopic(
+        error=topic.error,
+        name=topic.name,
+        topic_id=topic.topic_id,
+        is_internal=topic.is_internal,
+        partitions=[*map(_without_error, topic.partitions)],
+        operations=topic.operations,
+    )
 
 
 def _page(

@@ -289,14 +289,8 @@ class Publishing:
             NotSupported: The access is exclusive, and the topic is not persistent.
         """
         self._host.refuse_if_closing()
-        if access.mode is not AccessMode.SHARED and not self._log.managed.persistent:
-            raise NotSupported(
-                f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
-                " persistent topic, or a shared producer"
-            )
         created_ms = self._log.managed.record.created_ms
-        if self.layout.epoch and access.topic_created_ms not in (0, created_ms):
-            raise PartitionNotFound(f"{self.name} was removed, and has been added again")
+        self._check_access(access, created_ms)
         begins = not epoch  # a reconnecting producer still needs its receipts
         if begins:
             self._host.publish_gate.check_open()
@@ -353,6 +347,16 @@ class Publishing:
         if TopicName.parse(self.name).partition < 0:  # otherwise another one may still refuse it
             self.admission.forget_displaced()
         return session
+
+    def _check_access(self, access: Access, created_ms: int) -> None:
+        """Refuse an access mode that this topic lacks, or a producer of a removed partition."""
+        if access.mode is not AccessMode.SHARED and not self._log.managed.persistent:
+            raise NotSupported(
+                f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
+                " persistent topic, or a shared producer"
+            )
+        if self.layout.epoch and access.topic_created_ms not in (0, created_ms):
+            raise PartitionNotFound(f"{self.name} was removed, and has been added again")
 
     def _check_name(self, name: str, access: Access) -> None:
         if not access.takes_name_over and name in self.producers:

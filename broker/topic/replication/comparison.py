@@ -9,11 +9,20 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Iterable
 from dataclasses import replace
+from functools import partial
 
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
-from broker.topic.state.origin_map import HERE, OriginMap, Run, cluster_of, created_ms_of, key_after
+from broker.topic.state.origin_map import (
+    HERE,
+    OriginLedger,
+    OriginMap,
+    Run,
+    cluster_of,
+    created_ms_of,
+    key_after,
+)
 from broker.topic.state.replication_records import PeerCheck, PeerCursor, Progress
 from broker.topic.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
@@ -133,69 +142,43 @@ class Comparison:
         *,
         is_first: bool,
     ) -> PeerCursor:
-        state, peer = self._replica.state, self._route.peer
+        """Return the cursor, rewound so that the messages that the peer lacks are sent again.
+
+        Lost messages that this topic no longer retains count as dropped. `is_first` means that the
+        two topics have not been compared before.
+        """
+        state = self._replica.state
         # Messages that were not meant for the peer are absent too, so absence alone proves nothing.
         lost = [ledger for ledger, end in check.sent if not held.reaches(ledger, end)]
-
-        def lacking(origins: OriginMap, start: int, confirmed: int, end: int) -> list[Run]:
-            found = []
-            for run in origins.between(0, end):
-                origin = run.ledger.origin
-                if self._must_relay(origin, check.ended_ms):
-                    part = run if cluster_of(origin) == peer else run.within(start, run.end)
-                elif self._route.carries(origin) and (
-                    lost or is_first or held.has_holes(run.ledger)
-                ):
-                    # The cursor does not send a fired message, even one that it has not passed.
-                    is_fired = run.ledger.scheduled and origins is state.log
-                    part = run.within(start, end if is_fired else confirmed)
-                else:
-                    continue
-                found += held.lacking(part)
-            return found
-
-        logged = lacking(state.log, check.start, cursor.confirmed.ordinal, self._end.ordinal)
+        lacking = partial(
+            self._lacking, held=held, ended_ms=check.ended_ms, checks_all=bool(lost) or is_first
+        )
+        logged = lacking(
+            state.log, start=check.start, confirmed=cursor.confirmed.ordinal, end=self._end.ordinal
+        )
         delayed = lacking(
-            state.schedule, 0, key_after(cursor.confirmed.record), key_after(self._end.record)
+            state.schedule,
+            start=0,
+            confirmed=key_after(cursor.confirmed.record),
+            end=key_after(self._end.record),
         )
         kept = [run.within(first_kept, run.end) for run in logged if run.end > first_kept]
-        gone = (
-            0
-            if is_first
-            else sum(
-                self._once_held(run.within(check.counted_below, first_kept), check)
-                for run in logged
-            )
-        )
+        deleted = (run.within(check.counted_below, first_kept) for run in logged)
+        gone = 0 if is_first else sum(self._once_held(run, check) for run in deleted)
         if lost or gone:
             _log.warning(
                 "%s: %s has lost messages, perhaps by a restore; %d are sent again, %d are no"
                 " longer stored here",
                 self._replica.topic.name,
-                peer,
+                self._route.peer,
                 sum(run.length for run in kept),
                 gone,
             )
         check = replace(
             check,
             counted_below=first_kept if gone else check.counted_below,
-            sent=tuple(
-                one
-                for ledger, end in check.sent
-                for one in (held.newest(ledger) if ledger in lost else [(ledger, end)])
-            ),
-            origins=tuple(
-                sorted(
-                    {
-                        *check.origins,
-                        *(
-                            run.ledger.origin
-                            for run in (*kept, *delayed)
-                            if not self._route.carries(run.ledger.origin)
-                        ),
-                    }
-                )
-            ),
+            sent=_still_held(check, held, lost),
+            origins=self._origins_to_relay(check, [*kept, *delayed]),
         )
         if kept:
             check = replace(check, refill_below=self._replica.end.ordinal)
@@ -207,6 +190,42 @@ class Comparison:
             missed=_joined([*cursor.missed, *((run.first, run.end) for run in delayed)]),
             dropped_messages=cursor.dropped_messages + gone,
         )
+
+    def _lacking(
+        self,
+        origins: OriginMap,
+        *,
+        held: Holdings,
+        ended_ms: int,
+        checks_all: bool,
+        start: int,
+        confirmed: int,
+        end: int,
+    ) -> list[Run]:
+        """Return the ranges of the log or the schedule that the peer should have, but lacks.
+
+        Replication to the peer began at `start`, and its cursor is at `confirmed`. Unless
+        `checks_all` is set, a ledger on the normal route is checked only if the peer reports holes.
+        """
+        found: list[Run] = []
+        for run in origins.between(0, end):
+            origin = run.ledger.origin
+            if self._must_relay(origin, ended_ms):
+                part = run if cluster_of(origin) == self._route.peer else run.within(start, run.end)
+            elif self._route.carries(origin) and (checks_all or held.has_holes(run.ledger)):
+                # The cursor does not send a fired message, even one that it has not passed.
+                is_fired = run.ledger.scheduled and origins is self._replica.state.log
+                part = run.within(start, end if is_fired else confirmed)
+            else:
+                continue
+            found += held.lacking(part)
+        return found
+
+    def _origins_to_relay(self, check: PeerCheck, lacking: Iterable[Run]) -> tuple[str, ...]:
+        """Return `check.origins`, plus the origins in `lacking` that the route does not carry."""
+        origins = {run.ledger.origin for run in lacking}
+        relayed = {origin for origin in origins if not self._route.carries(origin)}
+        return tuple(sorted(relayed.union(check.origins)))
 
     def _once_held(self, run: Run, check: PeerCheck) -> int:
         """Return how many messages in the range `run` the peer is known to have stored at some
@@ -220,6 +239,16 @@ class Comparison:
         if cluster_of(run.ledger.origin) == self._route.peer:
             return run.length
         return Watermarks(check.sent).passed(run.ledger, run.number, run.length)
+
+
+def _still_held(
+    check: PeerCheck, held: Holdings, lost: Collection[OriginLedger]
+) -> tuple[tuple[OriginLedger, int], ...]:
+    """Return `check.sent`, with each lost ledger's watermark moved back to what the peer has."""
+    watermarks: list[tuple[OriginLedger, int]] = []
+    for ledger, end in check.sent:
+        watermarks += held.newest(ledger) if ledger in lost else [(ledger, end)]
+    return tuple(watermarks)
 
 
 def _joined(ranges: Iterable[tuple[int, int]]) -> tuple[tuple[int, int], ...]:

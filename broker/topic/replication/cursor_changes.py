@@ -188,23 +188,10 @@ class CursorChanges:
                 compacted.horizon if compacted else self._replica.log.end_ordinal
             )
             if is_new and shared.generation:
-                update.rewound.extend(self._range(cursor.floor, self._origins.end))
-                update.rewinds_all = isinstance(subscription, GroupCursor) and (
-                    cursor.floor < self._origins.first or self._replica.is_compacted
-                )
-                update.seek_scope.extend(
-                    self._replica.span_of(Run(0, end, ledger, 0))
-                    for ledger, end in shared.seek_scope
-                )
+                self._add_seek(update, shared, subscription)
             before, floor = sent.floor, min(cursor.floor, below)
-            update.before_start.extend(self._range(before, min(shared.start, floor)))
-            skipped = Watermarks(shared.skipped)
-            for run in self._origins.between(max(before, shared.start), floor):
-                self._add(update, skipped, run)
             chunks = [*_new_chunks(cursor, sent, below)]
-            for chunk, bits in chunks:
-                for run, mask in self._masked(chunk << CHUNK_BITS, bits):
-                    self._add(update, skipped, run, mask)
+            self._add_acknowledged(update, shared, first=before, floor=floor, chunks=chunks)
             sent.advance(floor)
             sent.add_chunks(chunks)
             if isinstance(subscription, Subscription):
@@ -212,6 +199,37 @@ class CursorChanges:
                 update.failed.extend(self._failures(subscription, view, below))
             if is_new or floor > before or chunks or update.failed:
                 yield update, partial(view.confirm, floor, chunks)
+
+    def _add_seek(
+        self, update: pb.SubscriptionUpdate, shared: SubscriptionShared, subscription: SharedCursor
+    ) -> None:
+        """Add what the peer needs to repeat the subscription's latest seek."""
+        cursor = subscription.cursor
+        update.rewound.extend(self._range(cursor.floor, self._origins.end))
+        update.rewinds_all = isinstance(subscription, GroupCursor) and (
+            cursor.floor < self._origins.first or self._replica.is_compacted
+        )
+        update.seek_scope.extend(
+            self._replica.span_of(Run(0, end, ledger, 0)) for ledger, end in shared.seek_scope
+        )
+
+    def _add_acknowledged(
+        self,
+        update: pb.SubscriptionUpdate,
+        shared: SubscriptionShared,
+        *,
+        first: int,
+        floor: int,
+        chunks: list[tuple[int, int]],
+    ) -> None:
+        """Add the acknowledgements of the messages from `first` up to `floor`, and of `chunks`."""
+        update.before_start.extend(self._range(first, min(shared.start, floor)))
+        skipped = Watermarks(shared.skipped)
+        for run in self._origins.between(max(first, shared.start), floor):
+            self._add(update, skipped, run)
+        for chunk, bits in chunks:
+            for run, mask in self._masked(chunk << CHUNK_BITS, bits):
+                self._add(update, skipped, run, mask)
 
     def _add(
         self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
@@ -138,9 +138,27 @@ class Selection:
             if self.peer_verifies or not ledger.scheduled:
                 origin = Origin(ledger.origin, ledger.ledger_id, prefix.origin.entry_id)
                 copied = Copied(origin, prefix.watermark)
-        # The peer fires delayed messages itself, except those that its schedule lacks (G4).
         added = 0
-        for index, key in enumerate(fired_keys(prefix, batch)):
+        if keys := fired_keys(prefix, batch):
+            added, mask = self._add_fired(frame, entry, batch, keys)
+        is_renamed = prefix.mark or (prefix.origin and prefix.origin.entry_id == DUE)
+        if mask and is_renamed and not self.peer_verifies and self._state.verifies:
+            # The map lists them under other ids, so the peer could later take these for lost.
+            self._replica.record(OriginsForgotten(((own, entry.end_ordinal),)))
+        return added + self._add_batch(frame, copied, batch, mask)
+
+    def _add_fired(
+        self, frame: pb.ReplicateRequest, entry: StoredEntry, batch: Buffer, keys: Iterable[int]
+    ) -> tuple[int, int]:
+        """Add those of an entry's fired delayed messages that the peer's schedule lacks (G4).
+
+        The peer fires the others itself. Return the number of added messages, and a bitmask of the
+        messages that must be sent as ordinary ones.
+        """
+        first = entry.first_ordinal
+        mask = full_mask(entry.count)
+        added = 0
+        for index, key in enumerate(keys):
             is_lacking = self.was_missed(key) or self._is_refilled(first)
             run = self._state.log.at(first + index) if is_lacking else None
             if run and run.ledger.scheduled and self.peer_verifies:
@@ -148,11 +166,7 @@ class Selection:
             elif is_lacking and (run is None or run.ledger.origin == HERE):
                 continue
             mask ^= 1 << index
-        is_renamed = prefix.mark or (prefix.origin and prefix.origin.entry_id == DUE)
-        if mask and is_renamed and not self.peer_verifies and self._state.verifies:
-            # The map lists them under other ids, so the peer could later take these for lost.
-            self._replica.record(OriginsForgotten(((own, entry.end_ordinal),)))
-        return added + self._add_batch(frame, copied, batch, mask)
+        return added, mask
 
     def _add_due(self, frame: pb.ReplicateRequest, run: Run, batch: Buffer, index: int) -> int:
         origin, ledger_id, _ = run.ledger

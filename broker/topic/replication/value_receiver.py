@@ -26,7 +26,7 @@ from broker.topic.replication.value_table import (
     place_of,
 )
 from broker.topic.state.cursor import full_mask
-from broker.topic.state.origin_map import HERE, OriginLedger, cluster_of, created_ms_of
+from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of, created_ms_of
 from broker.topic.state.replication_records import TRUNCATED, ValuesCompared
 from broker.topic.state.replication_state import VALUE, Copied
 from magnetar.entry import Origin, Prefix, check, encode_prefix
@@ -162,6 +162,7 @@ class ValueReceiver:
     # --- offers
 
     def _consider(self, offer: pb.OfferedValue, reply: pb.ValuesReply) -> None:
+        """Decide about an offered value, and add its key to `reply` if it is wanted or deleted."""
         table = self._table
         if not table.low <= place_of(offer.key) < table.high:
             raise InvalidFrame("invalid offer of a value: its key is outside the agreed range")
@@ -188,17 +189,26 @@ class ValueReceiver:
         elif choice is not Choice.TAKE or offer.is_held_back or self._is_of_deleted_topic(offered):
             self._result.missing += 1
             self._lacks(offered)
-        else:
-            cluster = cluster_of(offered.origin)
-            may_arrive = not history.had_offered and cluster in self._others
-            may_arrive = may_arrive and self._is_behind(cluster)
-            is_full = len(self._wanted) >= table.max_keys
-            if is_full or (may_arrive and not self._begin.before_resize):
-                self._postpone(offered)
-                return
-            is_delivered = history.had_offered or may_arrive or bool(offered.kind & Kind.DELAYED)
-            self._wanted[offer.key] = is_delivered, own is not None
+        elif self._want(offer.key, offered, history, replaces=own is not None):
             reply.wanted.append(offer.key)
+        else:
+            self._postpone(offered)
+
+    def _want(self, key: bytes, offered: Value, history: History, *, replaces: bool) -> bool:
+        """Note that a value is wanted, or return False if it must wait for a later comparison.
+
+        It waits if too many values are wanted, or if it may still arrive from a third cluster.
+        """
+        cluster = cluster_of(offered.origin)
+        may_arrive = (
+            not history.had_offered and cluster in self._others and self._is_behind(cluster)
+        )
+        is_full = len(self._wanted) >= self._table.max_keys
+        if is_full or (may_arrive and not self._begin.before_resize):
+            return False
+        is_delivered = history.had_offered or may_arrive or bool(offered.kind & Kind.DELAYED)
+        self._wanted[key] = is_delivered, replaces
+        return True
 
     def _note_replaced(self, offer: pb.OfferedValue) -> bool:
         """Remember that a delayed message was stored here, and return whether that is new.
@@ -226,7 +236,9 @@ class ValueReceiver:
         return OriginLedger(HERE if is_own else value.origin, value.ledger_id)
 
     def _history(self, offer: pb.OfferedValue, offered: Value, own: Value | None) -> History:
-        state, ledger, earlier = self._replica.state, self._ledger_of(offered), self._earlier
+        """Return what is known about the past of an offered value, and of the local value."""
+        state = self._replica.state
+        ledger = self._ledger_of(offered)
         scheduled = offer.scheduled
         found = state.log.find(self._replica.ledger_of(scheduled), scheduled.number, 1)
         fired = next(found, None) if scheduled.scheduled else None
@@ -240,25 +252,37 @@ class ValueReceiver:
             and not (fired and own.kind & Kind.DELAYED)
             and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1)
         )
-        was_offered = earlier is not None and offered.ordinal < earlier.below
-        is_continued = earlier is not None and earlier.start == self._start
-        is_before_start = (stored.first < self._start) if stored else state.log.first <= self._start
-        was_trimmed = is_continued and is_before_start  # by retention, before compaction began
         return History(
-            had,
-            peer_had_own,
-            was_kept=self._replica.is_compacted
-            and (
-                (stored is not None and stored.first >= self._start)
-                or (was_offered and is_continued)
-            ),
-            was_compared=was_offered
-            or (
-                earlier is not None and had and not was_trimmed and not offered.kind & Kind.RELAYED
-            ),
+            had_offered=had,
+            peer_had_own=peer_had_own,
+            was_kept=self._was_kept(offered, stored),
+            was_compared=self._was_compared(offered, stored, had_offered=had),
             may_expire=self._replica.topic.compactor.follows_retention,
             had_delayed=fired is not None or peer_fired_own,
         )
+
+    def _was_kept(self, offered: Value, stored: Run | None) -> bool:
+        """Return `History.was_kept`. `stored` is the message's place in the local log, if known."""
+        if not self._replica.is_compacted:
+            return False
+        if stored is not None and stored.first >= self._start:
+            return True
+        earlier = self._earlier
+        return (
+            earlier is not None and offered.ordinal < earlier.below and earlier.start == self._start
+        )
+
+    def _was_compared(self, offered: Value, stored: Run | None, *, had_offered: bool) -> bool:
+        """Return whether an earlier comparison would have brought a missing value."""
+        if (earlier := self._earlier) is None:
+            return False
+        if offered.ordinal < earlier.below:
+            return True
+        log = self._replica.state.log
+        is_before_start = (stored.first < self._start) if stored else log.first <= self._start
+        # Retention has deleted such a message before compaction began.
+        was_trimmed = earlier.start == self._start and is_before_start
+        return had_offered and not was_trimmed and not offered.kind & Kind.RELAYED
 
     def _has_missed_messages(self) -> bool:
         """Return whether the peer may lack a tombstone because it was deleted here too early."""

@@ -123,10 +123,7 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
     log = topic.log
     found: list[LedgerSpace] = []
     topic.holds.refresh()
-    keeping = sorted(
-        (one for one in topic.holds.in_log() if one.keeps), key=lambda one: one.ordinal
-    )
-    shown = [(one.ordinal, _holder(topic, one)) for one in keeping[:SHOWN_HOLDS]]
+    shown = _slowest_holders(topic)
     consumed = topic.holds.log_kept_from()
     deletable = await topic.retention.deletable(consumed)
     unretained = await topic.retention.count_unretained(deletable, consumed)
@@ -163,6 +160,13 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
             )
         )
     return found
+
+
+def _slowest_holders(topic: Topic) -> list[tuple[int, Holder]]:
+    """Return up to `SHOWN_HOLDS` holders of the log, each with the first ordinal that it needs."""
+    keeping = [hold for hold in topic.holds.in_log() if hold.keeps]
+    keeping.sort(key=lambda hold: hold.ordinal)
+    return [(hold.ordinal, _holder(topic, hold)) for hold in keeping[:SHOWN_HOLDS]]
 
 
 def _holder(topic: Topic, hold: holds.Hold) -> Holder:

@@ -375,7 +375,7 @@ class Connections:
         multiplex = method in (PRODUCE, CONSUME) and not own_call
         while True:
             owner = via = ""
-            waiting = relay_left_out = False
+            relay_left_out = False
             is_loading = False
             stream = None
             try:
@@ -406,13 +406,7 @@ class Connections:
                     if is_loading:  # another attempt would only wait for the same load
                         load_s = attempts.limit_s(max(attempt_s, MAX_LOAD_WAIT_S))
                         attempt.reschedule(asyncio.get_running_loop().time() + load_s)
-                    while not await self._read_opening(stream, opened):
-                        if (
-                            waiting
-                        ):  # echo the broker's keep-alive, so that neither direction is idle
-                            await stream.write(b"")
-                        waiting, attempts.deadline_s = True, None
-                        attempt.reschedule(None)
+                    await self._until_opened(stream, opened, attempts, attempt)
                     return stream
             except TimeoutError:
                 failure: MagnetarError = self._timeout_error(owner)
@@ -423,19 +417,40 @@ class Connections:
                 multiplex = False
                 if isinstance(failure, NotOwner | NotMultiplexed):
                     continue
-            reported_before, unreachable = unreachable, ""
-            # To report an owner that is only slow would get all its streams relayed.
-            is_slow = isinstance(failure, OperationTimeout) and stream and stream.broker_was_heard
-            if isinstance(failure, LinkLost | OperationTimeout) and owner != via and not is_slow:
-                unreachable = owner
-            if owner and isinstance(failure, LinkLost | OperationTimeout):
-                self.failed(owner, failure)
+            reported_before = unreachable
+            unreachable = self._note_failed_owner(failure, stream, owner=owner, via=via)
             if self._closed:
                 raise failure
             # Reporting an unreachable owner may make another broker take over at once.
             await attempts.failed(
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
+
+    async def _until_opened(
+        self, stream: Stream, opened: Opened, attempts: Attempts, attempt: asyncio.Timeout
+    ) -> None:
+        """Wait until the broker opens the stream. Once it asks to wait, no timeout applies."""
+        waiting = False
+        while not await self._read_opening(stream, opened):
+            if waiting:  # echo the broker's keep-alive, so that neither direction is idle
+                await stream.write(b"")
+            waiting = True
+            attempts.deadline_s = None
+            attempt.reschedule(None)
+
+    def _note_failed_owner(
+        self, failure: MagnetarError, stream: Stream | None, *, owner: str, via: str
+    ) -> str:
+        """Note a lost link or a timeout, and return the address to report as unreachable, or "".
+
+        `via` is the broker that has answered the lookup.
+        """
+        if not owner or not isinstance(failure, LinkLost | OperationTimeout):
+            return ""
+        # To report an owner that is only slow would get all its streams relayed.
+        is_slow = isinstance(failure, OperationTimeout) and stream and stream.broker_was_heard
+        self.failed(owner, failure)
+        return "" if owner == via or is_slow else owner
 
     def _refused_since(self, queued_s: float) -> str:
         """Return a broker that refused a connection while a lookup waited for its permit, or "".

@@ -246,13 +246,17 @@ class PartitionProducers:
         is_resized = layout.epoch != self._layout.epoch or (
             bool(layout.epoch) and layout.partitions != self._layout.partitions
         )
-        if not is_resized and not any(one._core.outdated for one in self.all):
-            if not layout.epoch:  # `grow` adds partitions without keeping keys in order
-                added = range(len(self.all), layout.partitions)
-                self._use((*self.all, *(await self._open(added, layout, deadline_s)).values()))
-                self.count = len(self.all)
-            self._layout = layout
+        if is_resized or any(producer._core.outdated for producer in self.all):
+            await self._follow_resize(layout, deadline_s)
             return
+        if not layout.epoch:  # `grow` adds partitions without keeping keys in order
+            added = range(len(self.all), layout.partitions)
+            self._use((*self.all, *(await self._open(added, layout, deadline_s)).values()))
+            self.count = len(self.all)
+        self._layout = layout
+
+    async def _follow_resize(self, layout: TopicLayout, deadline_s: float) -> None:
+        """Pause all producers, route their pending messages by the new layout, and resume."""
         wanted = max(layout.partitions, min(self.first_count, layout.readable_partitions))
         lacking = [n for n in range(wanted) if n >= len(self.all) or self.all[n].missing]
         opened = await self._open(() if self.is_pinned else lacking, layout, deadline_s)

@@ -17,6 +17,7 @@ from broker.features.mqtt.context import MqttContext, MqttHost
 from broker.features.mqtt.dispatch.deferring import Deferring
 from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.dispatch.matching import Found, copy_for, matches, messages_in
+from broker.features.mqtt.messages import Stored
 from broker.features.mqtt.state.history import Drop
 from broker.features.mqtt.state.journal import Journal
 from broker.features.mqtt.state.records import Lagging, Received, Retained, Skipping
@@ -127,37 +128,29 @@ class Routing:
         return end > first
 
     def _route(self, found: Found, is_open: bool) -> None:
-        store, heading, stored = self._store, found.heading, None
+        """Queue a message for its subscribers. `is_open` means that its transaction is open."""
+        store = self._store
+        heading = found.heading
         if is_open:  # no MQTT client has published it, whatever its envelope says
             heading.retain, heading.is_will, heading.packet_id = False, False, 0
-        if heading.retain:
-            stored = found.stored()
-            data = heading.SerializeToString() if heading.payload else b""
-            self._journal.change(Retained(heading.topic, found.ordinal, data, stored.expires_ms))
-        publisher = store.sessions.get(heading.session) if found.is_local else None
-        if publisher is not None and heading.is_will:
-            self._journal.change(publisher.opened._replace(will=b""))
-        elif publisher is not None and heading.packet_id:  # T2
-            self._journal.change(
-                Received(publisher.id, heading.packet_id, True), publisher.is_durable
-            )
+        stored = self._retain(found) if heading.retain else None
+        if heading.is_will or heading.packet_id:
+            self._note_published(found)
         is_wanted_now = False
         matching = store.subscribers.filters_for(heading.topic)
         for session, queued in matches(matching, found).items():
-            is_owed = queued.qos > 0 or not store.is_offline(session)
-            if session.retained is not None and heading.retain and not queued.qos:
-                self._delivery.reader.note_live(session, found.ordinal, not is_owed)
-            if not is_owed:
-                session.open_history().drop(Drop.OFFLINE, self._clock.wall_ms())
+            if not queued.qos:
+                if store.is_offline(session):
+                    self._drop_for_offline(session, found)
+                    continue
+                if session.retained is not None and heading.retain:
+                    self._delivery.reader.note_live(session, found.ordinal, False)
+                if session.lagging_from is not None:
+                    self._note_skipping(session, found.ordinal, skips=False)
+                elif found.ordinal < self._loaded_ordinal and not is_open:
+                    continue  # the previous owner may have sent it
             if session.lagging_from is not None:
-                if not queued.qos:
-                    self._note_skipping(session, found.ordinal, not is_owed)
-                if is_owed and session.missed is not None:
-                    session.missed += 1
-            elif not is_owed or not (
-                queued.qos or is_open or found.ordinal >= self._loaded_ordinal
-            ):
-                continue
+                _count_missed(session)
             elif self._is_full(session.deferred if is_open else session.queue):
                 lagging = Lagging(session.id, True, found.ordinal)
                 self._journal.change(lagging, session.is_durable)
@@ -169,6 +162,35 @@ class Routing:
                 is_wanted_now = is_wanted_now or self._delivery.is_online(session)
         if is_wanted_now:
             self._delivery.cache(found.ordinal, stored or found.stored())
+
+    def _retain(self, found: Found) -> Stored:
+        """Replace or remove the retained message of an MQTT topic. Return the decoded message."""
+        heading = found.heading
+        stored = found.stored()
+        data = heading.SerializeToString() if heading.payload else b""
+        self._journal.change(Retained(heading.topic, found.ordinal, data, stored.expires_ms))
+        return stored
+
+    def _note_published(self, found: Found) -> None:
+        """Note in the publisher's session that the log has its will, or its message with QoS 2."""
+        heading = found.heading
+        publisher = self._store.sessions.get(heading.session) if found.is_local else None
+        if publisher is None:
+            return
+        if heading.is_will:
+            self._journal.change(publisher.opened._replace(will=b""))
+        else:  # T2
+            self._journal.change(
+                Received(publisher.id, heading.packet_id, True), publisher.is_durable
+            )
+
+    def _drop_for_offline(self, session: MqttSession, found: Found) -> None:
+        """Note that an offline session does not get a message with QoS 0."""
+        if session.retained is not None and found.heading.retain:
+            self._delivery.reader.note_live(session, found.ordinal, True)
+        session.open_history().drop(Drop.OFFLINE, self._clock.wall_ms())
+        if session.lagging_from is not None:
+            self._note_skipping(session, found.ordinal, skips=True)
 
     def _note_skipping(self, session: MqttSession, ordinal: int, skips: bool) -> None:
         """Store for `catch_up` whether a lagging session skips this message with QoS 0."""
@@ -218,6 +240,10 @@ class Routing:
                 self._delivery.cache(found.ordinal, found.stored())
             if session.missed:
                 session.missed -= 1
+        self._note_caught_up(session, end)
+
+    def _note_caught_up(self, session: MqttSession, end: int) -> None:
+        """Store how far a session has caught up. At the end, count what was deleted too early."""
         is_lagging = end < self._store.routed_ordinal
         self._journal.change(Lagging(session.id, is_lagging, end), session.is_durable)
         if not is_lagging and (history := session.history) and history.has_missed_deleted:
@@ -257,6 +283,12 @@ class Routing:
             for deleted in (one for one in ordinals if first < one < end):
                 self._delivery.cache(deleted, None)
         self._delivery.cache(first, result)
+
+
+def _count_missed(session: MqttSession) -> None:
+    """Count a message that a lagging session is owed, unless its total is unknown."""
+    if session.missed is not None:
+        session.missed += 1
 
 
 def _memory_of(entries: list[StoredEntry]) -> int:

@@ -54,26 +54,7 @@ def report(stats: TopicStats) -> None:
     )
     for reason in stats.blocked:
         line(f"blocked: {reason.text}")
-    if stats.producers:
-        _title("producers")
-        table(
-            (
-                {
-                    "name": one.name,
-                    "access": one.access_mode,
-                    "pending batches": one.pending_batches,
-                    "last sequence id": one.last_sequence_id,
-                    "epoch": one.epoch,
-                    "protocol": one.protocol or "magnetar",
-                    **client_columns(one.client),
-                }
-                for one in stats.producers
-            ),
-            "",
-        )
-    if stats.publishers and (stats.publishers.connections or stats.publishers.page.unanswered):
-        _title("connections that share these producers")
-        print_publishers(stats.publishers)
+    _report_producers(stats)
     if rows:
         _title("subscriptions")
         table(map(_backlog_row, rows), "")
@@ -81,6 +62,35 @@ def report(stats: TopicStats) -> None:
             for reason in one.blocked:
                 line(f"{one.name} is blocked: {reason.text}")
     _report_replication(stats)
+    _report_partitions(stats)
+
+
+def _report_producers(stats: TopicStats) -> None:
+    if stats.producers:
+        _title("producers")
+        table(
+            (
+                {
+                    "name": producer.name,
+                    "access": producer.access_mode,
+                    "pending batches": producer.pending_batches,
+                    "last sequence id": producer.last_sequence_id,
+                    "epoch": producer.epoch,
+                    "protocol": producer.protocol or "magnetar",
+                    **client_columns(producer.client),
+                }
+                for producer in stats.producers
+            ),
+            "",
+        )
+    if stats.publishers and (stats.publishers.connections or stats.publishers.page.unanswered):
+        _title("connections that share these producers")
+        print_publishers(stats.publishers)
+
+
+def _report_partitions(stats: TopicStats) -> None:
+    from magnetar.admin.backlog_rows import backlog_rows
+
     if stats.partitions:
         _title("partitions")
         table(
