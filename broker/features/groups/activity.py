@@ -20,14 +20,20 @@ MAX_REBALANCES: Final = 100
 MAX_TEXT_CHARACTERS: Final = 255
 TIMEOUTS: Final = 3
 TIMEOUTS_WITHIN_MS: Final = 1_800_000
-"""A group keeps rebalancing after so many timeouts. With Kafka's defaults, one takes 5 minutes."""
+"""A group counts as rebalancing repeatedly after `TIMEOUTS` timeouts within this time.
+
+With Kafka's defaults, one timeout takes 5 minutes.
+"""
 LEAVES: Final = 5
 LEAVES_WITHIN_MS: Final = 300_000
-"""The same for members that leave by themselves, which a few deployments must not reach."""
+"""A group also counts as rebalancing repeatedly if members leave `LEAVES` times within this time.
+
+A few deployments in a row must not reach that number.
+"""
 QUIET_MS: Final = 60_000
 """The shortest time without a departure after which a group has stopped rebalancing."""
 POLL_TIMEOUT_REASON: Final = "poll timeout has expired"
-"""What the Java client says when it leaves. Other clients give no reason."""
+"""The reason that the Java client gives when it has missed a poll. Other clients give none."""
 
 
 class Cause(StrEnum):
@@ -128,7 +134,7 @@ class GroupActivity:
 
 
 def may_have_exceeded_poll(departure: Rebalance) -> bool:
-    """Return whether a member has left after staying long enough to have missed a poll."""
+    """Return whether a member left by itself, at least one poll interval after it joined."""
     return departure.cause == Cause.LEFT and departure.member_age_ms >= departure.poll_interval_ms
 
 

@@ -150,7 +150,7 @@ FindTopics = Callable[[Collection[str]], Awaitable[Topics]]
 
 
 class ClassicProtocols(NamedTuple):
-    """What only a classic member has, in a group whose partitions the coordinator assigns."""
+    """The additional fields of a classic member in a group whose coordinator assigns partitions."""
 
     session_timeout_ms: int
     protocols: Mapping[str, bytes]
@@ -176,7 +176,7 @@ class AssignedMember(NamedTuple):
 
     @property
     def size_bytes(self) -> int:
-        """About the stored size, without the partitions."""
+        """The approximate stored size, without the partitions."""
         names = (*self.wanted.topics, *(one.name for one in self.topics.values()))
         texts = (*self[:4], self.wanted.pattern, self.wanted.assignor, *names)
         protocols = self.classic.protocols if self.classic else {}
@@ -185,7 +185,10 @@ class AssignedMember(NamedTuple):
 
 
 class Heartbeat(NamedTuple):
-    """A request to join, stay or leave. A timeout of 0 and an `owned` of None are unchanged."""
+    """A request to join, stay in or leave a group.
+
+    If `rebalance_timeout_ms` is 0 or `owned` is None, that field has not changed.
+    """
 
     member_id: str
     instance_id: str
@@ -201,7 +204,7 @@ class Heartbeat(NamedTuple):
 
 
 class Beat(NamedTuple):
-    """The response to a heartbeat. `assigned` is None if the member knows it."""
+    """The response to a heartbeat. `assigned` is None if the member already has its assignment."""
 
     member_id: str
     epoch: int
@@ -241,16 +244,17 @@ class Commit(NamedTuple):
     time_ms: int = 0
     """The coordinator sets it. It never decreases for one group and partition."""
     leader_epoch: int = -1
-    """Like `metadata`, it is only returned to clients."""
+    """The coordinator only stores this and `metadata`, and returns them to clients."""
     reset_ms: int = 0
     """When a client last moved the offset back. For a deletion, the time as of which it applies."""
     source: Source = Source.CLIENT
 
 
 class MirroredOffset(NamedTuple):
-    """A commit on its way to its partition, or a proposal on its way from there to the coordinator.
+    """An offset that is sent between a coordinator and a partition.
 
-    The partition is given by its full name.
+    The coordinator sends commits. The partition sends proposals, which are offsets that it has
+    translated from another cluster. The partition is given by its full name.
     """
 
     topic: str
@@ -261,6 +265,9 @@ class MirroredOffset(NamedTuple):
     reset_ms: int = 0
     is_translated: bool = False
     replaces: int | None = None
-    """In a proposal, the committed offset that the partition knows. `time_ms` is that commit's."""
+    """Set only in a proposal: the last committed offset that the partition knows.
+
+    `time_ms` is then the time of that commit.
+    """
     restored_metadata: str | None = None
-    """It is set for a commit on its way from a backup to the coordinator."""
+    """The commit's metadata. It is set only if the commit is being restored from a backup."""

@@ -73,7 +73,7 @@ class AssignedGroup:
             for key, one in self._members.items()
             if one.revoking
         }
-        """When each member must have given up partitions, or a classic one joined or synced."""
+        """Each member's deadline for giving up partitions, or for a classic join or sync."""
 
     @property
     def members(self) -> Mapping[str, AssignedMember]:
@@ -118,7 +118,7 @@ class AssignedGroup:
         )
 
     def check_heartbeat(self, request: Heartbeat) -> tuple[AssignedMember, AssignedMember]:
-        """Return a member before and with the request's fields. Raises GroupError."""
+        """Check a heartbeat, and return the member before and after it. Raises GroupError."""
         before = self._joining(request) if request.epoch == JOINING else self._staying(request)
         member = before._replace(
             member_id=request.member_id,

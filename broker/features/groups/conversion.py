@@ -33,7 +33,7 @@ PLAIN_ASSIGNORS: Final = frozenset({"range", "roundrobin", "sticky", "cooperativ
 
 
 def subscription_of(member: MemberInfo) -> Subscription:
-    """Return what a classic member says for the protocol that it prefers. Raises GroupError."""
+    """Decode a classic member's metadata for its preferred protocol. Raises GroupError."""
     return read_subscription(next(iter(member.protocols.values()), b""))
 
 
@@ -47,7 +47,7 @@ def topics_of(members: Iterable[MemberInfo]) -> set[str]:
 
 
 def subscribed(member: AssignedMember, info: MemberInfo, topics: Topics) -> AssignedMember:
-    """Return the member with all that a classic member states when it joins."""
+    """Return `member`, updated with the fields of a classic join request."""
     names = subscription_of(info).topics
     return member._replace(
         member_id=info.member_id,

@@ -76,10 +76,10 @@ def topic_of(group: str) -> str:
 
 
 def has_moved(commits: Iterable[Commit], topic: TopicDescription) -> bool:
-    """Return whether a group has continued a topic from another cluster.
+    """Return whether a group has consumed this topic in another cluster before.
 
-    It then starts a partition without a commit at offset 0, because it may have begun to read it
-    there (K10).
+    Such a group starts at offset 0 in a partition for which it has no commit, because it may have
+    begun to read that partition in the other cluster (K10).
     """
     return any(
         one.source
@@ -132,7 +132,7 @@ class Coordinator:
         self._groups: dict[str, Group | AssignedGroup] = {}
         """The groups that have members."""
         self._consuming: set[str] = set()
-        """Those of them in which a member may be reading, as far as this owner has seen."""
+        """The groups in which a member may be reading, as far as this owner has seen."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._waiting: dict[asyncio.Future[Any], None] = {}
         self._next_expiry_s = 0.0
@@ -216,7 +216,8 @@ class Coordinator:
     async def beat(self, name: str, request: Heartbeat, find: FindTopics) -> Beat:
         """Handle the heartbeat of a KIP-848 member, and return once its result is durable (K7).
 
-        A member that joins a classic group converts it, for which `find` must find all its topics.
+        If the member joins a classic group, the group is converted. `find` must then be able to
+        look up all topics of that group.
         """
         self._check_request(name, creates=True)
         if not request.member_id and request.epoch == JOINING:
@@ -266,7 +267,10 @@ class Coordinator:
             raise GroupError(problem)
 
     def _converted_back(self, name: str, group: AssignedGroup) -> Group | AssignedGroup:
-        """Return the classic group that replaces a group of only classic members, if it can."""
+        """Convert a group back to a classic group if possible, and otherwise return it unchanged.
+
+        It is possible once all members are classic and have the same epoch.
+        """
         if (record := classic_group(name, group.members.values())) is None:
             return group
         self._store_member(replace(record, time_ms=self._clock.wall_ms()))
@@ -442,7 +446,7 @@ class Coordinator:
         return [*committed(name, [self._of_client(name, one, time_ms) for one in commits])]
 
     def _of_client(self, name: str, commit: Commit, time_ms: int) -> Commit:
-        """Return a commit with its time and source, and mark it if it moves the offset back."""
+        """Return a client's commit with its time and source, and a new `reset_ms` if it rewinds."""
         before = self._store.latest(name, commit.partition)
         if before is None or self._context.level() < REPLICATED_GROUPS:
             return commit._replace(time_ms=time_ms, reset_ms=0, source=Source.CLIENT)
@@ -489,7 +493,10 @@ class Coordinator:
         self._write([*committed(name, [new])])
 
     def _is_current(self, proposal: MirroredOffset, before: Commit | None) -> bool:
-        """Return whether the partition knew all commits of clients when it proposed (K11)."""
+        """Return whether a proposal may replace the stored commit `before` (K11).
+
+        It may not if a client has committed an offset that the partition did not know yet.
+        """
         if before is None:
             return True
         if before.topic_created_ms > proposal.topic_created_ms:
@@ -565,7 +572,7 @@ class Coordinator:
         return [*self._groups]
 
     def view(self, name: str) -> GroupView:
-        """Return a group's state and members. Unlike a request, this lets the topic unload."""
+        """Return a group's state and members, without counting as a use of the topic."""
         if (group := self._groups.get(name)) is None:
             return GroupView()
         if name not in self._views:

@@ -98,7 +98,11 @@ class Groups(TopicFeature):
             yield Hold(GROUP, name, offset, keeps)
 
     def backlog(self) -> KindBacklog | None:
-        """A partition does not know the members, so it goes by the time of the last commit."""
+        """Return the total backlog of the groups that read this partition, or None without groups.
+
+        A partition does not know the members. A group therefore counts as unattended if it has not
+        committed within `ATTENDED_MS`.
+        """
         backlogs, total, unattended = group_backlogs(self._topic), 0, 0
         attended_ms = self._context.clock.wall_ms() - ATTENDED_MS
         for name, messages in backlogs.items():

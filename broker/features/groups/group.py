@@ -199,7 +199,10 @@ class Group:
         return topics_in(metadata) if self._protocol_type == CONSUMER else None
 
     def _keeps_assignment(self, old: MemberInfo, request: Join) -> bool:
-        """Compare only the topics, because a restart changes other parts of the metadata."""
+        """Return whether a restarted static member can keep its assignment without a rebalance.
+
+        Of its metadata only the topics are compared, because a restart changes other parts.
+        """
         if (votes := self._votes())[self._protocol] < max(votes.values()):
             return False  # a rolling deployment has changed the assignor
         before, after = (one.protocols.get(self._protocol) for one in (old, request.member))

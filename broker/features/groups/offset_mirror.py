@@ -46,7 +46,11 @@ _log = logging.getLogger(__name__)
 
 
 class OffsetMirror:
-    """Sends the commits of this broker's coordinators, and receives those for its partitions."""
+    """Copies committed offsets from coordinators to partitions.
+
+    Each broker has one. It sends the commits of the groups that the broker coordinates, and
+    receives the commits for the partitions that the broker leads.
+    """
 
     def __init__(
         self,

@@ -128,7 +128,7 @@ class Demand:
                 one.demand, one.session.permits = None, 0
 
     def take(self, records: int, size_bytes: int) -> None:
-        """Count what one partition has delivered, and leave the others only the rest."""
+        """Subtract what one partition has delivered from the demand on all partitions."""
         self.records_left -= records
         self.bytes_left -= size_bytes
         self._missing_bytes -= size_bytes
@@ -160,7 +160,7 @@ class ShareConsumer:
     # --- called by the subscription
 
     def attached(self, session: ConsumerSession, topic: Topic) -> None:
-        """Take the session that was opened for this consumer. Raises the error that ended it."""
+        """Start using the opened session. Raises `error` if the broker has already ended it."""
         if self.error is not None:
             raise self.error
         self.session, self._topic = session, topic
@@ -173,7 +173,7 @@ class ShareConsumer:
             self.demand.take(records, sum(len(one.entry) for one in deliveries))
 
     def backlog_bytes(self) -> int:
-        """Return a huge number, which stops the dispatcher, unless a fetch has room."""
+        """Return 0 while a fetch has room, and otherwise a size that stops the dispatcher."""
         has_room = self.demand is not None and self.session.outgoing_bytes < self.demand.bytes_left
         return 0 if has_room else FULL_BACKLOG_BYTES
 
@@ -203,7 +203,7 @@ class ShareConsumer:
         return bool(self._locks)
 
     def skip_deleted(self) -> None:
-        """Pass the records before the start offset, which Kafka's clients must not get."""
+        """Skip the records before the start offset, which Kafka's clients must not get."""
         if self._subscription.cursor.floor < (start := self._topic.log.offsets.start):
             self._subscription.drop_below(start)
 
@@ -287,14 +287,17 @@ class ShareConsumer:
             self._acknowledge(dropped)
 
     def _dead_letter(self, locks: Sequence[Lock], reason: str) -> Sequence[Lock]:
-        """Dead-letter records if the subscription has a policy for that, or else return them."""
+        """Dead-letter the records if the subscription has such a policy. Return the locks left."""
         if not self.session.max_deliveries:
             return locks
         self.session.negative([one.position for one in locks], reason=reason, is_final=True)
         return ()
 
     def _acknowledge(self, locks: Sequence[Lock]) -> list[asyncio.Future[MagnetarError | None]]:
-        """Acknowledge records. The results also wait for the subscription's earlier changes."""
+        """Acknowledge records, and return the futures of the writes.
+
+        They complete only after the subscription's earlier changes, even if `locks` is empty.
+        """
         positions, writes = [one.position for one in locks], []
         for at in range(0, len(positions) or 1, self._max_positions):
             writes.append(write := asyncio.get_running_loop().create_future())

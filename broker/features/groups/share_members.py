@@ -55,7 +55,7 @@ class ShareMembers:
         return any(self.counts().values())
 
     def counts(self) -> dict[str, int]:
-        """Count the live members of each group that had some."""
+        """Return the number of live members of each group. It is 0 if all have just timed out."""
         return {name: len(self.group(name).members) for name in [*self._groups]}
 
     def group(self, name: str) -> ShareGroup:

@@ -117,7 +117,10 @@ class ShareRequests:
         return found
 
     async def change(self, namespace: Resource, group: str, change: Change) -> ShareGroupRecord:
-        """Change a group's record, and return it. Raises TopicNotFound without the namespace."""
+        """Apply `change` to a group's record, and return the new record.
+
+        Raises TopicNotFound if the namespace does not exist.
+        """
         await self._context.resolver.resolve(_coordinator_topic(namespace, group))
         key = namespace.tenant, namespace.namespace, group
         try:
@@ -151,9 +154,9 @@ class ShareRequests:
     async def members(
         self, principal: Principal, namespace: Resource, group: str, acl_operation: str = ""
     ) -> ShareMembers:
-        """Authorize a request, and return the members at the group's coordinator, which is here.
+        """Authorize a request, and return the share groups' members at this group's coordinator.
 
-        Raises GroupError if a consumer group has the name.
+        This broker must be the coordinator. Raises GroupError if a consumer group has the name.
         """
         await self.authorize(principal, namespace, group, acl_operation)
         topic = await self._leaders.open_hidden(_coordinator_topic(namespace, group))

@@ -52,7 +52,10 @@ class GroupStore:
         return OffsetsMirrored(min(times_ms, default=self.time_ms + 1))
 
     def latest(self, group: str, partition: str) -> Commit | None:
-        """Return a group's commit, or its deletion as long as the partition may not know of it."""
+        """Return a group's commit for a partition, or None if there is none.
+
+        A deletion is returned as a commit of NO_OFFSET, until it is mirrored to the partition.
+        """
         return self.commits.get(group, {}).get(partition) or self.unmirrored.get((group, partition))
 
     def used_ms(self, group: str) -> int:

@@ -273,9 +273,10 @@ class Clients:
     def _await_end(
         self, old: RemoteConnection, session: MqttSession, new: RemoteConnection, event: Event
     ) -> None:
-        """Let the old connection's broker say how it has ended, which decides about its will (T7).
+        """Make a new connection wait until the old one's broker reports how that one ended (T7).
 
-        A goodbye, or the news of a drain or a crash, may be slower than the client's return.
+        The report decides whether the will is published. A client can reconnect before its
+        DISCONNECT, or the news of a drain or a crash, has reached the owner.
         """
         if session not in self._successors:
             self._send_taken_over(old)

@@ -58,7 +58,7 @@ class MqttCoordinator:
         self.clients = Clients(host, store, context, journal, delivery, self.intake, self.commit)
         self.links: dict[BrokerLink, None] = {}
         self._admin_calls: set[OnDone] = set()
-        """Each fails if the topic closes first."""
+        """The callbacks of the running admin calls. They get an error if the topic closes."""
         self._problem = ""
         self._has_messages, self._is_loaded = asyncio.Event(), asyncio.Event()
         self._reported_ordinal = 0
@@ -136,9 +136,10 @@ class MqttCoordinator:
         await self._journal.until_durable()
 
     async def hand_off(self) -> None:
-        """Finish what the next owner could not tell from the log, and then tell the brokers (T6).
+        """Prepare the sessions for the topic's next owner, and then notify the brokers (T6).
 
-        If that takes too long, they go on as after a crash.
+        This finishes the writes in flight, and stores the queued messages with QoS 0. If that takes
+        too long, the brokers are not notified, and recover as after a crash.
         """
         if self.is_closed or self._level() < MQTT_FLEETS or not self._is_loaded.is_set():
             return
@@ -249,7 +250,10 @@ class MqttCoordinator:
         await self._admin_call(begin)
 
     async def _admin_call(self, begin: Callable[[OnDone], None]) -> None:
-        """Raises NotOwner if nothing was done, and ConnectionFailed if the topic closes later."""
+        """Start an admin operation with `begin`, and wait for its result.
+
+        Raises NotOwner if it was not started, and ConnectionFailed if the topic closes meanwhile.
+        """
         self._check_open()
         started: list[OnDone] = []
 

@@ -34,9 +34,10 @@ _NO_HISTORY: Final = History()
 
 
 class Devices:
-    """A view of one topic's sessions. `stored_from` is that of `sessions_owed`.
+    """A view of one topic's sessions.
 
-    `delivery` is None if the topic is not loaded.
+    `stored_from` counts the routed messages from an ordinal on. `delivery` is None if the topic is
+    not loaded.
     """
 
     def __init__(
@@ -53,7 +54,7 @@ class Devices:
         self._online = {} if delivery is None else delivery.online
 
     def find(self, client_id: str) -> MqttSession | None:
-        """Return a client's session. That of a shared subscription does not count."""
+        """Return a client's session, or None. The sessions of shared subscriptions are left out."""
         session = self.store.by_client.get(client_id)
         return None if session is None or session.share else session
 
@@ -138,7 +139,7 @@ class TopicDevices(NamedTuple):
 
 
 def retained_count(store: MqttStore) -> int:
-    """Return -1 if counting the retained messages needs the indexes of their runs."""
+    """Return the number of retained messages, or -1 if it is unknown until the runs are loaded."""
     table = store.retained
     return table.messages if table.is_loaded or not table.recent.rows else -1
 

@@ -104,9 +104,10 @@ class Mqtt(TopicFeature):
         return self._holds
 
     def refresh_holds(self) -> None:
-        """Find the slowest session, which stands for all of them until the next call.
+        """Recompute the holds from the sessions that are furthest behind.
 
-        That takes a pass over all their queues. An old result only keeps more.
+        That takes a pass over all queues, so the result is used until the next call. An outdated
+        result is safe, because it only keeps more messages.
         """
         store = self.store
         first = next((one.share or one.opened.client_id for one in store.sessions.values()), "")
@@ -130,7 +131,7 @@ class Mqtt(TopicFeature):
 
     @property
     def prevents_moving(self) -> bool:
-        """While a broker runs an older release, clients would have to connect again."""
+        """Whether a move would disconnect clients, because a broker runs an older release."""
         return self.coordinator is not None and not self.coordinator.is_resumable
 
     @property
@@ -150,7 +151,10 @@ class Mqtt(TopicFeature):
         return topic.memory is None and level >= QUEUES
 
     async def expect_copy(self) -> None:
-        """Route from here on, so that a cluster without clients has the retained messages too."""
+        """Start routing before a peer cluster's messages are stored.
+
+        A cluster without MQTT clients then has the retained messages too.
+        """
         if not self._has_records:
             await self.open_coordinator().store_position()
             self._has_records = True

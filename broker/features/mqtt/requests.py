@@ -97,7 +97,7 @@ class MqttRequests:
     async def permit(
         self, principal: Principal, operation: str, topic: TopicName, mqtt_filter: str
     ) -> Rights:
-        """Raise NotPermitted unless a client of this principal may publish or subscribe there.
+        """Return a principal's rights, or raise NotPermitted if they do not cover `mqtt_filter`.
 
         There is no client id, so a grant with `{client}` does not apply.
         """
@@ -129,10 +129,11 @@ class MqttRequests:
     async def _apply_denials(
         self, principal: Principal, topic: TopicName, rights: Rights
     ) -> list[tuple[str, Resource]]:
-        """Take away the rights with which a client of a joined topic could evade an ACL.
+        """Remove the rights with which a client could evade an ACL through `amq.topic`.
 
-        Its messages are routed later and without it, so they can reach any queue. Return the
-        operations and resources that no ACL denies now.
+        In a topic that is joined to that exchange, messages are routed later and without the
+        client's identity, so they can reach any queue. Return the operations and resources that no
+        ACL denies now.
         """
         not_denied = []
         for right, operation, resource in await self._joined_checks(topic):
@@ -157,7 +158,11 @@ class MqttRequests:
                 yield found, replace(whole, topic=name, is_mqtt_filter=True)
 
     async def _joined_checks(self, topic: TopicName) -> list[tuple[str, str, Resource]]:
-        """Return for each right of a joined topic's clients what no ACL may deny them."""
+        """Return the additional ACL checks for a topic that is joined to `amq.topic`.
+
+        Each is (right, operation, resource). A client loses the right if an ACL denies it the
+        operation on the resource.
+        """
         may_be_joined = self._access.on and topic.local == DEFAULT_TOPIC
         if not (may_be_joined and (await self._resolver.resolve(topic)).mqtt_joins_amq_topic):
             return []
@@ -227,7 +232,10 @@ class MqttRequests:
             link.disconnect_all(error)
 
     async def _owner_of(self, topic: TopicName, unreachable: str) -> str:
-        """Only a connecting client creates the topic, so that a deleted one stays deleted."""
+        """Return the address of the topic's owner.
+
+        The topic is created only for a new client, so that a link cannot recreate a deleted topic.
+        """
         link = self.links[topic.full]
         create = link.has_new_clients and (await self._resolver.resolve(topic)).auto_create_topics
         return await self._server.owner_of(topic, unreachable, create=create)
@@ -246,7 +254,11 @@ def _question(operation: str, topic: TopicName, name: str, client_id: str) -> Ac
 def _not_granted(
     principal: Principal, operation: str, topic: TopicName, name: str, grants_both: bool = False
 ) -> NotPermitted:
-    """A grant replaces the one on the same filter, so `grants_both` keeps the other action."""
+    """Return the error for a missing grant, with the command that adds the grant.
+
+    A grant replaces an earlier one on the same filter. With `grants_both`, the command therefore
+    names both actions.
+    """
     action = operation.removeprefix("topics.")
     actions = "produce,consume" if grants_both else action
     return NotPermitted.with_remedy(
@@ -258,7 +270,10 @@ def _not_granted(
 
 
 def _filled_in(template: str, role: str, client_id: str) -> str:
-    """Return "" if a placeholder's value is not a single level, since it could widen the filter."""
+    """Return a grant's filter with `{role}` and `{client}` replaced.
+
+    Return "" if a value is not a single topic level, because it could widen the filter.
+    """
     values = {"{role}": role, "{client}": client_id}
     if any(name in template and not _is_level(value) for name, value in values.items()):
         return ""

@@ -50,7 +50,10 @@ def stored_from(store: MqttStore, gaps: Gaps, copies: OwedLog, ordinal: int) -> 
 
 
 def sessions_behind(store: MqttStore, gaps: Gaps, copies: OwedLog) -> list[Behind]:
-    """Return the session that needs the oldest message, and another if that one is owed more."""
+    """Return the session that needs the oldest message, and the one with the largest backlog.
+
+    The second is left out unless its backlog is larger than that of the first.
+    """
     slowest = largest = None
     for session, messages in sessions_owed(store, partial(stored_from, store, gaps, copies)):
         if (floor := session.floor) is None:

@@ -18,7 +18,10 @@ def sessions_of(store: MqttStore, found: Found) -> dict[MqttSession, Queued]:
 
 
 def state_in(store: MqttStore, session: MqttSession, copy: Queued) -> SubscriptionTrace:
-    """Return the state of a copy. A finished one has left no trace, so it may also have expired."""
+    """Return the state of a session's copy of a message.
+
+    Finished copies are not recorded, so one that is reported as acknowledged may have expired.
+    """
     name, ordinal = session.share or session.opened.client_id, copy.ordinal
     members = store.members.get(session.share, ()) if session.share else ()
     for holder in (session, *members):

@@ -51,7 +51,7 @@ class ExchangeSession:
         return Response(max_batch_bytes=self._topic.policies.max_message_size_bytes)
 
     async def _append(self, batch: bytes) -> Response:
-        """Store the messages that a session subscribes to, and name the others."""
+        """Store the messages that a session subscribes to, and report the others as unrouted."""
         view, response = EntryView(batch, verify=False), self._response()
         response.messages, wanted = view.count, list[Message]()
         mqtt = self._topic.features.get(Mqtt)
@@ -67,7 +67,7 @@ class ExchangeSession:
         return response
 
     async def _store(self, messages: list[Message], first_sequence_id: int) -> bool:
-        """Return False if an earlier attempt has stored the batch."""
+        """Store the messages as one batch. Return False if an earlier attempt has stored it."""
         topic, context = self._topic, self._feature.context
         if (producer := self._producer) is None:
             await context.check_no_schema(TopicName.parse(topic.name), topic.policies)

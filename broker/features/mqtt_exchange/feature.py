@@ -46,7 +46,10 @@ class MqttExchange(TopicFeature):
 
     @staticmethod
     def is_needed(topic: Topic) -> bool:
-        """Any topic of this name has the feature, so that it notices the policy at once."""
+        """Return whether this is a persistent topic named `mqtt`.
+
+        It has the feature even without the policy, so that it notices a change of policy at once.
+        """
         return topic.name.endswith(f"/{DEFAULT_TOPIC}") and topic.memory is None
 
     def restore(self, record: Forwarded) -> None:

@@ -46,7 +46,7 @@ class _Step:
 
     end_ordinal: int
     missing: int = 1
-    """The copies that are not stored yet, and one more until all messages are routed."""
+    """The number of copies that are not stored yet, plus 1 until all messages are routed."""
 
 
 class _Outgoing(NamedTuple):
@@ -146,7 +146,10 @@ class Forwarder:
         return max(end, ordinal)
 
     def _messages(self, fetched: Fetched, first: int) -> Iterator[_Outgoing]:
-        """Yield what this cluster's MQTT clients have published, so that nothing comes back."""
+        """Yield the entry's unexpired messages, if this cluster's MQTT clients have published them.
+
+        Messages from the exchange or from a peer cluster are skipped, so that none goes in a loop.
+        """
         entry = fetched.entry
         try:
             view, indexes = fetched.messages()

@@ -18,7 +18,10 @@ PULSAR_NAMESPACE: Final = "pulsar/system"
 PULSAR_ASSIGNMENT: Final = f"persistent://{PULSAR_NAMESPACE}/transaction_coordinator_assign"
 """Pulsar's clients look up its partitions to find the coordinators. The topic does not exist."""
 PULSAR_COORDINATORS: Final = 16
-"""Its partitions. All are alike, but Go's client sends one request at a time to each."""
+"""The number of partitions of `PULSAR_ASSIGNMENT`.
+
+They are interchangeable. There are several because Go's client sends one request at a time to each.
+"""
 
 
 class TransactionHandle(NamedTuple):
@@ -61,7 +64,7 @@ class Step(NamedTuple):
     action: Action
     transaction: TransactionInfo
     participants: Sequence[str] = ()
-    """For FORCE_ABORT, the only tenant that the transaction may use, or nothing for any."""
+    """For FORCE_ABORT, the only tenant that the transaction may use. If empty, it may use any."""
     uses: Sequence[Use] = ()
 
 

@@ -102,7 +102,7 @@ class TransactionCoordinator:
         self._fence_and_abort(transaction)
 
     def now_ms(self) -> int:
-        """Return the time for a new record, which a slow clock must not date before the restore."""
+        """Return the time for a new record: never before the restore, even on a slow clock."""
         return max(self.context.clock.wall_ms(), self.restored_ms)
 
     @asynccontextmanager

@@ -84,7 +84,10 @@ class Participant:
         self._start_resolving(at_once=True)
 
     async def _store(self, records: Sequence[ParticipantRecord | OffsetsPending]) -> None:
-        """Store records. Without any, wait for the earlier ones, which a retry depends on."""
+        """Apply and durably store records.
+
+        If there are none, wait for the earlier writes, because a retried request depends on those.
+        """
         for record in records:  # all at once, because a snapshot replaces the earlier records
             if isinstance(record, OffsetsPending):
                 self._state.open[record.transaction_id].attached.append(record)
@@ -241,7 +244,10 @@ class Participant:
         host.messages_stored()
 
     def _release(self, transaction: OpenTransaction) -> MessagesReleased | None:
-        """Note that the transaction has hidden its messages and all later ones until now."""
+        """Apply and return the record of when the messages behind a transaction became readable.
+
+        Return None if the transaction has published nothing in this topic.
+        """
         if not transaction.ranges:
             return None
         first, log = transaction.ranges.first, self._host.log

@@ -61,7 +61,7 @@ class ProducerStored(FeatureRecord):
     transactional_id: str
     producer: ProducerEpoch = NO_PRODUCER
     previous: ProducerEpoch = NO_PRODUCER
-    """An earlier epoch of the same instance, which may still ask for this one."""
+    """The same instance's previous epoch, which it may still present to get the current one."""
     timeout_ms: int = 0
     used_ms: int = 0
     status: Status = Status.OPEN

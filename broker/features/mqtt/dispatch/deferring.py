@@ -15,7 +15,7 @@ from broker.topic.state.transaction_state import TransactionState
 
 
 class Deferring:
-    """Lets routing go on behind an open transaction. Callers of its methods commit."""
+    """Lets routing continue past an open transaction. Its callers must commit the journal."""
 
     def __init__(
         self, transactions: TransactionState, store: MqttStore, journal: Journal, delivery: Delivery
@@ -25,7 +25,7 @@ class Deferring:
         self._journal = journal
         self._delivery = delivery
         self._awaited: set[int] | None = None
-        """The transactions whose end may release something. None before the first `release`."""
+        """The open transactions that sessions may be waiting for. None until the first check."""
         self._stalled: dict[MqttSession, None] = {}
 
     def _is_open(self, ordinal: int) -> bool:
@@ -35,7 +35,8 @@ class Deferring:
     def open_entries(self, entries: Iterable[StoredEntry]) -> set[int]:
         """Return the first ordinals of the entries whose transactions are open.
 
-        It first queues what has been committed, which must precede these entries.
+        The deferred messages of committed transactions are queued first, because they must precede
+        these entries.
         """
         self._release()
         found = {one.first_ordinal for one in entries if self._is_open(one.first_ordinal)}
@@ -48,7 +49,7 @@ class Deferring:
         self._journal.change(Deferred(session.id, *fields), session.is_durable)
 
     def stall(self, session: MqttSession) -> None:
-        """Make a lagging session that can defer no more wait for the end of a transaction."""
+        """Pause a lagging session until a transaction ends, as it can defer no more messages."""
         session.is_stalled, self._stalled[session] = True, None
 
     def _release(self) -> None:

@@ -32,7 +32,7 @@ from magnetar.errors import ConsumerBusy
 from metadata.levels import MQTT_FLEETS
 
 WINDOW_BYTES: Final = 256 << 10
-"""How much a connection is sent beyond what its socket has taken."""
+"""Sending to a connection pauses once this many bytes wait for its socket."""
 CACHE_BYTES: Final = 8 << 20
 CACHED_OVERHEAD_BYTES: Final = 1_000
 LOADED_AT_ONCE: Final = 500
@@ -257,7 +257,11 @@ class Delivery:
         return bool(self._throttles[session].queues)
 
     def max_in_flight(self, connection: RemoteConnection) -> int:
-        """Return its limit. To the policies, it is a consumer with a subscription of its own."""
+        """Return how many unacknowledged messages a connection may have.
+
+        This is the lowest of its own limit and the topic's limits per consumer and per
+        subscription.
+        """
         policies, limit = self._host.policies, connection.max_in_flight
         if 0 < policies.max_unacked_messages_per_consumer < limit:
             limit = policies.max_unacked_messages_per_consumer

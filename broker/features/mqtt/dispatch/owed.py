@@ -88,7 +88,7 @@ class OwedToSessions:
         return False
 
     def _is_expired(self, found: Found) -> bool:
-        """A message that was sent is sent again even after its time to live."""
+        """Return whether a message has expired. One in flight never does, as it must be resent."""
         ttl_ms = found.view.expires_after_ms(found.batch_index)
         is_over = ttl_ms > 0 and found.append_time_ms + ttl_ms <= self._now_ms
         return is_over and found.ordinal not in self._sent

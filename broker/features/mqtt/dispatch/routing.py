@@ -32,7 +32,7 @@ READ_BYTES: Final = 64 << 10
 UNREAD_BYTES: Final = 8 << 20
 ENTRY_OVERHEAD_BYTES: Final = 500
 MIN_QUEUED: Final = 8
-"""What each session may queue even above the topic's limit."""
+"""The number of messages that each session may queue even if the topic's limit is reached."""
 
 _log = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ class Routing:
         self._name = host.name
         self._fetcher = host.open_fetcher()
         self._loaded_ordinal = 0 if store.was_handed_off else host.log.end_ordinal
-        """The previous owner may have sent earlier messages. With QoS 0, none is sent twice."""
+        """Messages with QoS 0 below this ordinal are skipped: the last owner may have sent them."""
         self._topic_log, self._owed = host.log, host.owed.runs
         self._store = store
         self._limits = context.limits
@@ -68,7 +68,7 @@ class Routing:
 
     @property
     def can_defer(self) -> bool:
-        """Whether routing goes on behind an open transaction, which older brokers cannot store."""
+        """Whether routing may pass an open transaction. Older brokers cannot store that."""
         return self._level() >= MQTT_FLEETS
 
     async def _read(self, ordinal: int) -> tuple[list[StoredEntry], int]:
@@ -83,7 +83,7 @@ class Routing:
         return [*entries], end
 
     async def _read_log(self, ordinal: int) -> tuple[list[StoredEntry], int]:
-        """Read also the entries of open transactions, but not those of aborted ones."""
+        """Read entries from the log, including those of open transactions but not aborted ones."""
         known_from = self._transactions.known_from
         try:
             entries = await self._fetcher.read(ordinal, READ_BYTES, uncompacted=True)

@@ -33,7 +33,7 @@ class State(Enum):
     """CONNECT has no response yet."""
     OPEN = auto()
     NOT_RESUMABLE = auto()
-    """It ends with the stream, because its owner has ended it or cannot store enough about it."""
+    """The connection ends with the stream: the owner has ended it, or cannot store its state."""
     SUSPENDED = auto()
     """Its events are held until an owner has accepted it again."""
 
@@ -71,7 +71,7 @@ class LinkedConnection:
 
     @property
     def is_finished(self) -> bool:
-        """Whether it has ended, and no owner has to be told anything more."""
+        """Whether the client has disconnected, and nothing remains to be sent to an owner."""
         return self.has_ended and (
             not self._requests or self.state in (State.CONNECTING, State.NOT_RESUMABLE)
         )
@@ -153,7 +153,10 @@ class LinkedConnection:
             self.client.received(Event(credit_bytes=credit_bytes))
 
     def first_event(self) -> Event | None:
-        """Return the event with which it goes on in a new stream, if it has sent CONNECT."""
+        """Return the CONNECT or RESUME that opens this connection in a new stream.
+
+        Return None if the client has not sent CONNECT yet.
+        """
         if not self._connect:
             return None
         event = Event.FromString(self._connect)
@@ -190,7 +193,10 @@ def _ends_delivery(event: Event) -> bool:
 
 
 def _may_be_stored_twice(event: Event, released: set[int]) -> bool:
-    """QoS 1 allows that. With QoS 2, the owner knows a packet id until it is released."""
+    """Return whether repeating this event could store a duplicate that its QoS forbids.
+
+    QoS 1 allows duplicates. With QoS 2, the owner detects them until the packet id is released.
+    """
     if event.kind != Event.PUBLISH:
         return False
     return not event.message.qos or (event.message.qos == 2 and event.packet_id in released)

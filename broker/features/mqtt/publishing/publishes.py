@@ -33,11 +33,14 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Busy:
-    """A client id with messages that are not routed yet. Credit bounds what waits for them."""
+    """The state of a client id while some of its messages are not routed yet.
+
+    Its later events wait in `waiting`, which the connection's credit bounds.
+    """
 
     messages: int = 0
     repeats: dict[int, list[OnDone]] = field(default_factory=dict)
-    """The packet ids of those with QoS 2, each with the responses to its repeats."""
+    """For each pending packet id with QoS 2, the callbacks that answer its duplicates."""
     waiting: deque[tuple[RemoteConnection, Event]] = field(default_factory=deque)
 
 
@@ -107,14 +110,17 @@ class Publishes:
             self._store_message(session, message, respond)
 
     def _removes_reserved(self, message: Message) -> bool:
-        """Release 0.3.0 let clients retain messages under any name."""
+        """Return whether a message removes an existing retained message of a reserved topic.
+
+        Those can exist because release 0.3.0 let clients retain messages under any name.
+        """
         is_removal = message.retain and not message.payload and is_reserved(message.topic)
         return is_removal and self._store.retained.size_of(key_of(message.topic)) > 0
 
     def _remove_reserved(
         self, connection: RemoteConnection, session: MqttSession, event: Event
     ) -> None:
-        """This bypasses the log, in which a message cannot have a reserved topic."""
+        """Remove a reserved topic's retained message directly, as the log allows no such topic."""
         self._journal.change(Retained(event.message.topic, self._store.routed_ordinal))
         if event.message.qos == 2:
             self._journal.change(Received(session.id, event.packet_id, True), session.is_durable)

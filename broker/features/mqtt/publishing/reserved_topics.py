@@ -26,7 +26,7 @@ def reserved_refusal(topic: str) -> Refusal:
 
 
 def asks_for_delay(topic: str) -> bool:
-    """Return whether EMQX would publish the message later, to the rest of the topic."""
+    """Return whether a topic has the form that EMQX uses for delayed publishing."""
     return _DELAYED.match(topic) is not None
 
 

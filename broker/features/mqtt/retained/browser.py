@@ -25,7 +25,7 @@ from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
 
 MAX_STEPS: Final = 2_000
-"""The work for finding a page's topics, and as much again for counting. A search is one step."""
+"""The most steps for finding a page's topics, and again for counting. A search is one step."""
 READ_STEPS: Final = 2
 """The steps for reading one entry from the bookies."""
 STEPS_PER_TURN: Final = 16

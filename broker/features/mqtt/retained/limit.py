@@ -28,7 +28,7 @@ class Shares(NamedTuple):
     flush_bytes: int
     """From this size on, the recent changes are written as a run."""
     recent_bytes: int
-    """From this size on, routing waits for that. As much again may be in the write."""
+    """Routing pauses when the recent changes reach this size. Those being written do not count."""
     block_bytes: int
 
     @classmethod

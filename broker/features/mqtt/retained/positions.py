@@ -50,15 +50,23 @@ class Positions:
         self.tree: TopicTree[Position] = TopicTree()
         self.in_flight: dict[int, RetainedSent] = {}
         self.missed: Skipped = ()
-        """Where in the log it did not get retained messages with QoS 0, because it was offline."""
+        """The ranges of the log where the session was offline, and missed messages with QoS 0.
+        """
         self.turn = 0
-        """The steps left in the turn of the reads. Below 0, it counts the live messages sent."""
+        """Decides whether retained or live messages are sent next.
+
+        A positive value is the number of steps left for retained messages. Otherwise live messages
+        go first, and each one lowers the value until their turn ends.
+        """
 
     def __bool__(self) -> bool:
         return bool(self.by_filter or self.in_flight)
 
     def miss(self, ordinal: int) -> None:
-        """Begin or end a range of `missed`. If there are too many, the oldest two are joined."""
+        """Begin a range of `missed` at this ordinal, or end the last range if that is still open.
+
+        If there are too many ranges, the oldest two are joined.
+        """
         if len(self.missed) >= MAX_BOUNDS:
             self.missed = (self.missed[0], *self.missed[3:])
         self.missed += (ordinal,)

@@ -91,12 +91,15 @@ class RetainedReader:
                 session.retained.turn = self._turn_steps
 
     def note_live(self, session: MqttSession, ordinal: int, is_missed: bool) -> None:
-        """Store whether a session gets a new retained message with QoS 0 live."""
+        """Store whether a session misses the live copy of a new retained message with QoS 0."""
         if session.retained and is_skipped(session.retained.missed, ordinal) != is_missed:
             self._journal.change(Missing(session.id, ordinal), session.is_durable)
 
     def copies(self, session: MqttSession, topic_filter: str, qos: int, ids: bytes) -> list[Queued]:
-        """Return all matches for a session's queue, as long as positions cannot be stored."""
+        """Return a copy of each matching retained message, for a session's queue.
+
+        This replaces the read in steps while the storage format has no positions.
+        """
         rows, now_ms = filter(None, map(self._table.get, self._keys(topic_filter))), self._now_ms
         return [
             Queued(session.id, one.ordinal, min(qos, _stored(one).message.qos), True, ids, True)
@@ -118,9 +121,10 @@ class RetainedReader:
         return self._clock.wall_ms()
 
     def content(self, session: MqttSession, queued: Queued, packet_id: int) -> Stored | None:
-        """Return a copy that is queued or in flight, or None if it is gone. Raises Postponed.
+        """Return the content of a queued or sent copy, or None if it is gone. Raises Postponed.
 
-        If it was replaced, the session gets the new message live, or else in its place.
+        If a newer retained message has replaced it, the newer one is returned only if the session
+        has missed its live copy.
         """
         sent = session.retained.in_flight.get(packet_id) if session.retained else None
         key = sent.key if sent else self._store.copied_key(queued.ordinal)
@@ -160,7 +164,7 @@ class RetainedReader:
         return None
 
     def offer_to_shared(self, session: MqttSession) -> None:
-        """Count a turn of the shared subscriptions, whose messages another member may get."""
+        """Count an offer to a shared subscription as a live message, whichever member gets it."""
         if session.retained and session.reading and session.retained.turn <= 0:
             self.live_sent(session)
             self._resume_later(session, ())
@@ -313,6 +317,6 @@ def _was_missed(session: MqttSession, row: Row, qos: int) -> bool:
 
 
 def _has_older(session: MqttSession, copy: Copy) -> bool:
-    """Return whether a live message waits that is not newer than a retained one."""
+    """Return whether the session's next live message is at least as old as this retained one."""
     first = session.queue[0].ordinal if session.queue else session.lagging_from
     return first is not None and first <= copy.queued.ordinal

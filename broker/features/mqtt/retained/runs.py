@@ -206,7 +206,10 @@ class RunBuilder:
 
 
 def take_lowest(pages: Sequence[list[Row]]) -> list[Row]:
-    """Remove and merge the rows up to the lowest last key. Of equal keys, the later page wins."""
+    """Remove the rows up to the lowest of the pages' last keys, and return them sorted by key.
+
+    If several pages have a key, the row of the last of them is returned.
+    """
     last_key, merged = min(one[-1].key for one in pages), dict[str, Row]()
     for rows in pages:
         end = bisect_right(rows, last_key, key=lambda one: one.key)

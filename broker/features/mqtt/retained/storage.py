@@ -39,7 +39,7 @@ from metadata.retained import RetainedLedgers, RetainedRun
 
 RETRY_S: Final = 1.0
 MERGES_AT_ONCE: Final = 2
-"""So that small runs are merged while a large merge takes its time."""
+"""More than one merge can run, so that a large merge does not delay the small ones."""
 MERGE_RATIO: Final = 3
 """A run is merged with the newer ones when they have this many times its size."""
 MAX_MERGED_RUNS: Final = 16
@@ -114,7 +114,7 @@ class RetainedStorage:
                 await self._changed.wait()
 
     async def _repeat(self, verb: str, step: Callable[[], Awaitable[bool]]) -> NoReturn:
-        """Call `step`, which returns False at once if it has nothing to do."""
+        """Run `step` forever, and retry after errors. If it returns False, wait for a change."""
         while True:
             try:
                 while not (self._table.is_loaded and await step()):
@@ -319,7 +319,7 @@ class RetainedStorage:
     # --- expiry
 
     async def _expire(self) -> bool:
-        """Remove the expired messages. That is not written, since any owner can repeat it."""
+        """Remove the expired messages. No record is written, because any owner can repeat this."""
         await self._expiry_due.wait()
         self._expiry_due.clear()
         table, now_ms = self._table, self._context.clock.wall_ms()

@@ -107,7 +107,7 @@ class RetainedTable:
         self._stored_messages = self._stored_index_bytes = 0
         self.unstored_bytes = 0
         self.keys_by_ordinal: dict[int, str] = {}
-        """Both of these are only kept until the first run is written."""
+        """This and `unstored_bytes` are kept only until the first run is written."""
         self.set_runs([Run(one, []) for one in stored.runs], stored.covered)
         self.is_loaded = not stored.runs
         self._cache: OrderedDict[Place, Page | bytes] = OrderedDict()

@@ -51,7 +51,7 @@ class RemoteConnection:
         self.address, self.connection_id = origin.address, origin.connection_id
         self.since_ms, self.keep_alive_s = origin.since_ms, origin.keep_alive_s
         self.protocol_level = origin.protocol_level
-        """0 if its broker runs release 0.3.0, which tells none of these five."""
+        """This and the other fields of `origin` are unset if the broker runs release 0.3.0."""
         self.progress_ms = 0
         """When it last acknowledged a message, or was sent one while it had none in flight."""
         self.session: MqttSession | None = None
@@ -93,9 +93,9 @@ class Journal:
             self._changes.append(change)
 
     def acknowledge(self, change: Acknowledged, is_durable: bool) -> None:
-        """Like `change`, but share the write of a later change, if one follows soon.
+        """Apply an acknowledgement, but delay its write briefly so that it can join a later one.
 
-        Nothing depends on it, and a snapshot that comes between does no harm.
+        That is safe because no event depends on it, and repeating it after a snapshot is harmless.
         """
         self.change(change, is_durable)
         self._acknowledgements += is_durable

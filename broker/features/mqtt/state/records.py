@@ -17,7 +17,7 @@ PRODUCER_PREFIX: Final = "~mqtt-"
 
 
 class Opened(NamedTuple):
-    """Creates a session, or replaces these of its fields."""
+    """Creates a session, or updates these fields of an existing one."""
 
     session: int
     client_id: str
@@ -99,7 +99,7 @@ class Lagging(NamedTuple):
 
 
 class Retained(NamedTuple):
-    """An empty message removes the topic's retained message."""
+    """Replaces a topic's retained message, or removes it if `message` is empty."""
 
     topic: str
     ordinal: int = 0
@@ -108,7 +108,7 @@ class Retained(NamedTuple):
 
 
 class Skipping(NamedTuple):
-    """From this ordinal on, a lagging session stops or resumes being owed messages with QoS 0."""
+    """Begins or ends a range of the log in which a lagging session skips messages with QoS 0."""
 
     session: int
     ordinal: int
@@ -157,7 +157,7 @@ class KeptQueued(Queued):
 
 
 class HandedOff(NamedTuple):
-    """As the last change, it says that no message from the routed ordinal on was sent."""
+    """If this is the last change, the owner has sent no message from the routed ordinal on."""
 
     session: int = 0
 
@@ -197,7 +197,7 @@ class RetainedSent(NamedTuple):
 
 
 class Missing(NamedTuple):
-    """From this ordinal on, a reading session stops or resumes getting messages with QoS 0."""
+    """Begins or ends a range of `Positions.missed`, while a session reads retained messages."""
 
     session: int
     ordinal: int

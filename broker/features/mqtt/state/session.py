@@ -139,7 +139,11 @@ class MqttSession:
         return min(ordinals) if ordinals else None
 
     def keeps(self, queued: Queued | None) -> bool:
-        """Return whether the next owner must know a message, if only to give it to its group."""
+        """Return whether a message of this session must be stored for the next owner.
+
+        A session that is not durable still stores a shared subscription's messages with QoS 1 or 2,
+        so that the subscription can take them back.
+        """
         if queued is None:
             return self.is_durable
         if not queued.qos:

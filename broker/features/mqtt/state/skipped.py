@@ -9,7 +9,7 @@ MAX_BOUNDS: Final = 128
 """Beyond it, the oldest range is forgotten. Its messages are then delivered, which MQTT allows."""
 
 Skipped = tuple[int, ...]
-"""The first ordinal and the end of each time offline. The last end is missing while it lasts."""
+"""The start and end ordinals of the offline periods, in turn. A current period has no end."""
 
 
 def is_skipped(bounds: Skipped, ordinal: int) -> bool:
