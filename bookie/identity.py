@@ -103,7 +103,15 @@ async def establish_identity(
         return None
     if known is None:
         has_log = has_log and not (newer_than_metadata and local is not None)
-        await _register_new(disk, bookies, bookie_id, cluster_id, random_, local, has_log)
+        await _register_new(
+            disk=disk,
+            bookies=bookies,
+            bookie_id=bookie_id,
+            cluster_id=cluster_id,
+            random_=random_,
+            local=local,
+            has_log=has_log,
+        )
         return None
     if local is not None:
         raise WrongIdentity(

@@ -16,7 +16,7 @@ from ledger.wire import StripeFilter
 from magnetar.ids import EntryId, LedgerId
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class IndexBatch:
     """Changes to the index that are applied together, in the order of this class's fields."""
 

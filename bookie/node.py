@@ -270,13 +270,13 @@ class BookieNode:
                     "cannot record --accept-loss: the disk is too full; free some space first"
                 )
         self.server = BookieServer(
-            self.storage,
-            self._network,
-            self.keys,
-            settings.bookie_id,
-            self._clock,
-            self._random,
-            settings.server_limits,
+            storage=self.storage,
+            network=self._network,
+            keys=self.keys,
+            bookie_id=settings.bookie_id,
+            clock=self._clock,
+            random_=self._random,
+            limits=settings.server_limits,
         )
         await self.server.start(settings.listen)
         if settings.runs_repair:
@@ -300,13 +300,13 @@ class BookieNode:
         )
         self._repair_links.push_async_callback(client.close)
         parts = RepairParts(
-            self._store,
-            directory,
-            client,
-            self._clock,
-            self._random,
-            self.settings.repair,
-            self.repair_status,
+            store=self._store,
+            directory=directory,
+            client=client,
+            clock=self._clock,
+            random=self._random,
+            limits=self.settings.repair,
+            counters=self.repair_status,
         )
         name, status = self.settings.bookie_id, self.repair_status
         disk_check = DiskCheck(

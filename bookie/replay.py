@@ -45,7 +45,7 @@ _BATCH_RECORDS: Final = 512
 _log = logging.getLogger(__name__)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class ReplayOutcome:
     """What the replay of the log found at startup, such as damage and records to copy."""
 

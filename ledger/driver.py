@@ -217,15 +217,15 @@ class LedgerStore:
             ) from error
         core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
         return LedgerWriterHandle(
-            core,
-            self._client,
-            self._records,
-            self.range_reader,
-            self._health,
-            self.bookies,
-            self.clock,
-            self.limits,
-            self.writers,
+            core=core,
+            client=self._client,
+            records=self._records,
+            range_reader=self.range_reader,
+            health=self._health,
+            directory=self.bookies,
+            clock=self.clock,
+            limits=self.limits,
+            writers=self.writers,
             allows_groups=self.level >= ENTRY_GROUPS,
         )
 
@@ -239,13 +239,13 @@ class LedgerStore:
         """Store a closed ledger from a backup. After an error, the call can be repeated."""
         unstriped = Quorums(quorums.write_quorum, quorums.write_quorum, quorums.ack_quorum)
         await WholeWriter(
-            await self._planned(unstriped, properties, ledger_id),
-            self._records.repository,
-            self._client,
-            self.bookies,
-            self._health,
-            self.clock,
-            self.limits,
+            planned=await self._planned(unstriped, properties, ledger_id),
+            records=self._records.repository,
+            client=self._client,
+            bookies=self.bookies,
+            health=self._health,
+            clock=self.clock,
+            limits=self.limits,
             allows_groups=self.level >= ENTRY_GROUPS,
         ).write(entries)
 

@@ -108,13 +108,13 @@ class FramedBookieClient:
 
     def _open(self, bookie: BookieId) -> BookieLink:
         link = BookieLink(
-            bookie,
-            self._network,
-            self._resolve,
-            self._keys,
-            self._clock,
-            self._random,
-            self._limits,
+            bookie=bookie,
+            network=self._network,
+            resolve=self._resolve,
+            keys=self._keys,
+            clock=self._clock,
+            random_=self._random,
+            limits=self._limits,
         )
         if self._closed:
             link.close()

@@ -157,7 +157,14 @@ class ManagedLog(LogPositions):
         """
         warm = warm or WarmStart()
         owned = await OwnedTopic.claim(
-            topics, topic, broker_id, incarnation, clock, ledgers.limits, may_take, warm.grant
+            topics=topics,
+            topic=topic,
+            broker_id=broker_id,
+            incarnation=incarnation,
+            clock=clock,
+            limits=ledgers.limits,
+            may_take=may_take,
+            grant=warm.grant,
         )
         recovered, state_records, schedule_readers = await asyncio.gather(
             _recover(owned, ledgers),
@@ -173,7 +180,14 @@ class ManagedLog(LogPositions):
             now_ms = clock.wall_ms()
             await owned.update(lambda record: _with_ended(record, recovered, now_ms, now_ms))
         log = cls(
-            owned, ledgers, clock, policy, state_records, schedule_readers, on_fenced, offloading
+            owned=owned,
+            ledgers=ledgers,
+            clock=clock,
+            policy=policy,
+            state_records=state_records,
+            schedule_readers=schedule_readers,
+            on_fenced=on_fenced,
+            offloading=offloading,
         )
         log._recovered = tuple(recovered)
         # The old owner may have rolled since the id was reserved.

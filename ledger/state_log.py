@@ -50,13 +50,13 @@ class StateLog:
         self._ledgers = ledgers
         self._recovered = recovered.records
         self._chain = LedgerChain(
-            f"state of {owned.record.name}",
-            ledgers,
-            quorums,
-            self,
-            _room_in,
-            on_fenced,
-            STATE_PROPERTIES,
+            name=f"state of {owned.record.name}",
+            ledgers=ledgers,
+            quorums=quorums,
+            recorder=self,
+            room_in=_room_in,
+            on_fenced=on_fenced,
+            properties=STATE_PROPERTIES,
         )
         self.size_bytes = recovered.size_bytes
         """The size of all entries in the state ledgers."""

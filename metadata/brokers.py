@@ -155,13 +155,15 @@ def decode_broker(value: bytes) -> BrokerRegistration:
     reader = RecordReader("broker", value)
     reader.take("session")
     return BrokerRegistration(
-        BrokerId(reader.text("id")),
-        reader.text("incarnation"),
-        address_of(reader.text("address")),
-        optional_address_of(reader.text("admin_address", "")),
-        reader.number("level", FIRST_LEVEL),
-        reader.text("machine", ""),
-        {name: address_of(text) for name, text in reader.properties("more_addresses")},
+        broker_id=BrokerId(reader.text("id")),
+        incarnation=reader.text("incarnation"),
+        address=address_of(reader.text("address")),
+        admin_address=optional_address_of(reader.text("admin_address", "")),
+        level=reader.number("level", FIRST_LEVEL),
+        machine=reader.text("machine", ""),
+        more_addresses={
+            name: address_of(text) for name, text in reader.properties("more_addresses")
+        },
         listeners={name: address_of(text) for name, text in reader.properties("listeners")},
         draining=reader.flag("draining"),
         unreachable_bookies=reader.texts("unreachable_bookies"),

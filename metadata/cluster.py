@@ -79,13 +79,13 @@ def decode_cluster(value: bytes) -> ClusterRecord:
     reader = RecordReader("cluster", value)
     next_key, previous_key = reader.text("next_key", ""), reader.text("previous_key", "")
     return ClusterRecord(
-        reader.text("cluster_id"),
-        _key(reader.text("cluster_key")),
-        reader.number("created_ms"),
-        reader.number("format_version"),
-        _key(next_key) if next_key else b"",
-        _key(previous_key) if previous_key else b"",
-        reader.rest(),
+        cluster_id=reader.text("cluster_id"),
+        cluster_key=_key(reader.text("cluster_key")),
+        created_ms=reader.number("created_ms"),
+        format_version=reader.number("format_version"),
+        next_key=_key(next_key) if next_key else b"",
+        previous_key=_key(previous_key) if previous_key else b"",
+        unknown_fields=reader.rest(),
     )
 
 

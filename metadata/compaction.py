@@ -139,15 +139,15 @@ def _decode_owed(part: Any) -> OwedRuns:
 
 def _decode_run(reader: RecordReader) -> CompactedRun:
     run = CompactedRun(
-        LedgerId(reader.number("ledger_id")),
-        reader.number("blocks"),
-        reader.number("size_bytes"),
-        reader.number("messages"),
-        reader.number("start"),
-        reader.number("horizon"),
-        reader.numbers("last_entry"),
-        reader.numbers("last_value"),
-        reader.number("compacted_ms"),
+        ledger_id=LedgerId(reader.number("ledger_id")),
+        blocks=reader.number("blocks"),
+        size_bytes=reader.number("size_bytes"),
+        messages=reader.number("messages"),
+        start=reader.number("start"),
+        horizon=reader.number("horizon"),
+        last_entry=reader.numbers("last_entry"),
+        last_value=reader.numbers("last_value"),
+        compacted_ms=reader.number("compacted_ms"),
     )
     if len(run.last_entry) != 2 or len(run.last_value) not in (0, 3):
         raise InvalidFrame("invalid topic record: a position in its compacted run is malformed")

@@ -112,16 +112,18 @@ def decode_operation(value: bytes) -> Operation:
     if kind not in set(OperationKind):
         raise reader.malformed("kind")
     return Operation(
-        reader.text("id"),
-        OperationKind(kind),
-        reader.text("topic"),
-        reader.number("topic_created_ms"),
-        reader.text("subscription"),
-        reader.text("broker"),
-        reader.text("incarnation"),
-        None if targets is None else tuple(targets),
-        None if record is None else read_subscription(RecordReader.nested("subscription", record)),
-        decode_layout(reader.take("layout")),
+        id=reader.text("id"),
+        kind=OperationKind(kind),
+        topic=reader.text("topic"),
+        topic_created_ms=reader.number("topic_created_ms"),
+        subscription=reader.text("subscription"),
+        broker_id=reader.text("broker"),
+        incarnation=reader.text("incarnation"),
+        targets=None if targets is None else tuple(targets),
+        record=None
+        if record is None
+        else read_subscription(RecordReader.nested("subscription", record)),
+        layout=decode_layout(reader.take("layout")),
     )
 
 

@@ -86,13 +86,13 @@ def read_subscription(reader: RecordReader) -> SubscriptionRecord:
         reader.texts("roles"),
     )
     return SubscriptionRecord(
-        reader.text("name"),
-        reader.number("partitions"),
-        reader.number("type"),
-        settings,
-        reader.flag("replicated"),
-        reader.number("created_ms", 0),
-        reader.rest(),
+        name=reader.text("name"),
+        partitions=reader.number("partitions"),
+        type=reader.number("type"),
+        settings=settings,
+        replicated=reader.flag("replicated"),
+        created_ms=reader.number("created_ms", 0),
+        unknown_fields=reader.rest(),
     )
 
 

@@ -140,16 +140,16 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
     patterns = tuple(map(_pattern_permission, reader.items("pattern_permissions")))
     description, tags = reader.text("description", ""), reader.texts("tags")
     return NamespaceRecord(
-        reader.text("tenant"),
-        reader.text("name"),
-        reader.mapping("policies"),
-        tuple(map(_grant, reader.items("grants"))),
-        reader.rest(),
-        created_ms,
-        acls,
-        patterns,
-        description,
-        tags,
+        tenant=reader.text("tenant"),
+        name=reader.text("name"),
+        policies=reader.mapping("policies"),
+        grants=tuple(map(_grant, reader.items("grants"))),
+        unknown_fields=reader.rest(),
+        created_ms=created_ms,
+        acls=acls,
+        pattern_permissions=patterns,
+        description=description,
+        tags=tags,
     )
 
 

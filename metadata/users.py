@@ -117,13 +117,13 @@ def decode_user(value: bytes) -> UserRecord:
     reader = RecordReader("user", value)
     tags = reader.texts("tags") if "tags" in reader.rest() else None
     return UserRecord(
-        reader.text("tenant"),
-        reader.text("name"),
-        reader.texts("groups"),
-        tuple(map(_password, reader.items("passwords"))),
-        tuple(map(_access_key, reader.items("access_keys"))),
-        reader.rest(),
-        tags,
+        tenant=reader.text("tenant"),
+        name=reader.text("name"),
+        groups=reader.texts("groups"),
+        passwords=tuple(map(_password, reader.items("passwords"))),
+        access_keys=tuple(map(_access_key, reader.items("access_keys"))),
+        unknown_fields=reader.rest(),
+        tags=tags,
     )
 
 

@@ -224,13 +224,13 @@ async def _running_bookie(
         own = replace(own, limits=limits)
         index = RocksIndex(data_folder(data / "index"), memory_budget_bytes=budget_bytes)
         node = BookieNode(
-            own,
-            store,
-            network,
-            disk,
-            index,
-            clock,
-            random.SystemRandom(),
+            settings=own,
+            store=store,
+            network=network,
+            disk=disk,
+            index=index,
+            clock=clock,
+            random_=random.SystemRandom(),
             on_fatal=end_process,
             admin=lambda node: BookieHttp(node, guard),
         )
@@ -501,13 +501,15 @@ async def serve_standalone(settings: Standalone) -> AsyncIterator[str]:
         )
         node = await stack.enter_async_context(
             _running_broker(
-                broker,
-                store,
-                network,
-                clock,
-                tls,
-                STANDALONE_POLICIES,
-                running_only_bookie(settings.data, store, settings.settings, settings.accept_loss),
+                settings=broker,
+                store=store,
+                network=network,
+                clock=clock,
+                tls=tls,
+                defaults=STANDALONE_POLICIES,
+                bookie=running_only_bookie(
+                    settings.data, store, settings.settings, settings.accept_loss
+                ),
             )
         )
         assert node.admin_address is not None

@@ -78,14 +78,14 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     if wanted is None and parsed is None:
         return None
     return MessageFilter(
-        wanted,
-        parsed,
-        tags if wanted is not None else "",
-        expression if parsed is not None else "",
-        None if parsed is None else condition_of(parsed),
-        2 if parsed is None else 2 + size_of(parsed),
-        0 if parsed is None else wildcards_of(parsed),
-        parsed is not basic,
+        tags=wanted,
+        expression=parsed,
+        tags_text=tags if wanted is not None else "",
+        expression_text=expression if parsed is not None else "",
+        condition=None if parsed is None else condition_of(parsed),
+        steps=2 if parsed is None else 2 + size_of(parsed),
+        wildcards=0 if parsed is None else wildcards_of(parsed),
+        is_extended=parsed is not basic,
     )
 
 

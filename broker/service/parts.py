@@ -170,14 +170,14 @@ class BrokerParts:
             self.catalog, self.internal_topics, context.resolver, clock, limits
         )
         self.membership = Membership(
-            store,
-            context.probe,
-            clock,
-            context.random,
-            context.settings,
-            context.address,
-            context.more_addresses,
-            self._replaced,
+            store=store,
+            probe=context.probe,
+            clock=clock,
+            random=context.random,
+            settings=context.settings,
+            address=context.address,
+            more_addresses=context.more_addresses,
+            on_replaced=self._replaced,
         )
         self.directory = self.membership.brokers.directory()
         self.level = SteadyLevel(clock)
@@ -191,27 +191,27 @@ class BrokerParts:
         self.counters = TopicCounters()
         self.schedule_memory = ScheduleMemory(limits.schedule_memory_bytes, clock)
         self.forwarding = ForwardContext(
-            context.forwarder,
-            self.memory.forwarding,
-            clock,
-            context.random,
-            ForwardCounters(),
-            settings.queues,
-            partial(_permit_dead_letters, context.access),
-            self.catalog.is_resized,
-            self.schemas.version_of_copy,
+            forwarder=context.forwarder,
+            budget=self.memory.forwarding,
+            clock=clock,
+            random=context.random,
+            counters=ForwardCounters(),
+            limits=settings.queues,
+            permit=partial(_permit_dead_letters, context.access),
+            is_resized=self.catalog.is_resized,
+            version_of_copy=self.schemas.version_of_copy,
         )
         self.site = Site(
-            context.peers,
-            limits,
-            clock,
-            context.random,
-            self._common_level,
-            self.catalog.existing,
-            DeletionMarks(context.store).get,
-            self.epoch_progress.until_reached,
-            self.schemas,
-            context.dialer,
+            peers=context.peers,
+            limits=limits,
+            clock=clock,
+            random=context.random,
+            level=self._common_level,
+            topic_record=self.catalog.existing,
+            deletion_mark=DeletionMarks(context.store).get,
+            until_reached=self.epoch_progress.until_reached,
+            schemas=self.schemas,
+            dialer=context.dialer,
         )
         self.features = FeatureTable()
         self._tenant_quotas = TenantQuotas(clock)
@@ -242,39 +242,39 @@ class BrokerParts:
         self.cut_off = CutOffWatch(store, directory.all, probe, clock, random, registry.abandon_all)
         delegate = partial(delegate_takeover, context.connect)
         self.ownership = Ownership(
-            me,
-            self.membership.brokers,
-            directory,
-            placement,
-            probe,
-            delegate,
-            clock,
-            limits,
-            lambda: store.session_timeout_s,
+            me=me,
+            brokers=self.membership.brokers,
+            directory=directory,
+            placement=placement,
+            probe=probe,
+            delegate=delegate,
+            clock=clock,
+            limits=limits,
+            session_timeout_s=lambda: store.session_timeout_s,
         )
         self.spill_store = SpillStore(store, context.ledgers)
         self.memory_topics = MemoryTopics(
-            me,
-            MemoryOwnership(me, directory, placement, probe, clock, limits),
-            registry,
-            resolver,
-            clock,
-            random,
-            limits,
-            self.counters,
-            self._factory.create,
-            self.spill_store,
-            self.memory,
+            me=me,
+            ownership=MemoryOwnership(me, directory, placement, probe, clock, limits),
+            registry=registry,
+            resolver=resolver,
+            clock=clock,
+            random=random,
+            limits=limits,
+            counters=self.counters,
+            make=self._factory.create,
+            spill_store=self.spill_store,
+            broker_memory=self.memory,
         )
         self.deletion = TopicDeletion(store, self.catalog, context.ledgers, me, self.offloading)
         self._arrivals = Arrivals(
-            context.settings.broker_id,
-            self.topic_records,
-            context.ledgers,
-            registry,
-            resolver,
-            clock,
-            limits.balance,
+            broker_id=context.settings.broker_id,
+            topics=self.topic_records,
+            ledgers=context.ledgers,
+            registry=registry,
+            resolver=resolver,
+            clock=clock,
+            limits=limits.balance,
         )
         self.locator = TopicLocator(
             membership=self.membership,
@@ -290,33 +290,33 @@ class BrokerParts:
         store, settings = context.store, context.settings
         open_existing = partial(self.locator.open_named, create=False)
         self.schedule_scanner = ScheduleScanner(
-            store,
-            self.cached_topics,
-            self.registry,
-            self.ownership,
-            self.directory,
-            settings.broker_id,
-            lambda: self.membership.serving,
-            open_existing,
-            context.clock,
-            settings.limits,
+            store=store,
+            cached=self.cached_topics,
+            registry=self.registry,
+            ownership=self.ownership,
+            directory=self.directory,
+            broker_id=settings.broker_id,
+            is_serving=lambda: self.membership.serving,
+            open_topic=open_existing,
+            clock=context.clock,
+            limits=settings.limits,
         )
         self.claims = Claims(
             self.membership.me, self.topic_records, self.registry, self.schedule_scanner.released
         )
         self.topic_scanner = TopicScanner(
-            store,
-            self.cached_topics,
-            context.resolver,
-            self.registry,
-            self.ownership,
-            self.directory,
-            settings.broker_id,
-            open_existing,
-            self.deletion.finish,
-            context.clock,
-            settings.limits,
-            self.claims,
+            store=store,
+            cached=self.cached_topics,
+            resolver=context.resolver,
+            registry=self.registry,
+            ownership=self.ownership,
+            directory=self.directory,
+            broker_id=settings.broker_id,
+            open_topic=open_existing,
+            finish_deletion=self.deletion.finish,
+            clock=context.clock,
+            limits=settings.limits,
+            claims=self.claims,
             can_offload=self.offloading is not None,
         )
         self.restored_objects = (
@@ -325,13 +325,13 @@ class BrokerParts:
             else None
         )
         self.replication_scanner = ReplicationScanner(
-            self.cached_topics,
-            self.ownership,
-            settings.broker_id,
-            self.site,
-            partial(list_partitions, self.metadata_cache),
-            self._should_load,
-            lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
+            cached=self.cached_topics,
+            ownership=self.ownership,
+            broker_id=settings.broker_id,
+            site=self.site,
+            list_topics=partial(list_partitions, self.metadata_cache),
+            is_candidate=self._should_load,
+            open_topic=lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
         )
 
     def _build_topic_management(self, context: BrokerContext) -> None:
@@ -349,28 +349,28 @@ class BrokerParts:
             self.locator, context.access, self.internal_topics, self.reauthorizer, context.clock
         )
         self.maintenance = Maintenance(
-            context.store,
-            self._gate,
-            self.registry,
-            self.memory_topics,
-            context.resolver,
-            context.clock,
-            context.settings.limits,
-            self.claims.unload,
-            context.peers,
-            self.cache,
+            store=context.store,
+            gate=self._gate,
+            registry=self.registry,
+            memory=self.memory_topics,
+            resolver=context.resolver,
+            clock=context.clock,
+            limits=context.settings.limits,
+            unload=self.claims.unload,
+            peers=context.peers,
+            cache=self.cache,
         )
         self.balancer = Balancer(
-            self.membership,
-            self.directory,
-            self._placement,
-            self.registry,
-            self._arrivals,
-            self.claims,
-            context.connect,
-            self.locator.take_over_all,
-            context.clock,
-            context.settings,
+            membership=self.membership,
+            directory=self.directory,
+            placement=self._placement,
+            registry=self.registry,
+            arrivals=self._arrivals,
+            claims=self.claims,
+            connect=context.connect,
+            take_over=self.locator.take_over_all,
+            clock=context.clock,
+            settings=context.settings,
         )
         self._loader = TopicLoader(
             membership=self.membership,
@@ -506,13 +506,13 @@ class BrokerParts:
         store, clock, settings = context.store, context.clock, context.settings
         rate = settings.limits.administration.inventory_reads_per_second
         self.inventory = TopicInventory(
-            store,
-            self.metadata_cache,
-            self.directory,
-            settings.broker_id,
-            clock,
-            rate,
-            self.registry.is_loading_many,
+            store=store,
+            cache=self.metadata_cache,
+            directory=self.directory,
+            broker_id=settings.broker_id,
+            clock=clock,
+            reads_per_second=rate,
+            is_busy=self.registry.is_loading_many,
         )
         self.stored_states = StoredStates(
             self.inventory,
@@ -522,13 +522,13 @@ class BrokerParts:
             self.features.records,
         )
         self.tenant_usage = TenantUsageExchange(
-            UsageReports(store),
-            self.tenant_limits,
-            self._tenant_quotas,
-            self.inventory,
-            self.directory,
-            settings.broker_id,
-            clock,
+            reports=UsageReports(store),
+            limits=self.tenant_limits,
+            quotas=self._tenant_quotas,
+            inventory=self.inventory,
+            directory=self.directory,
+            broker_id=settings.broker_id,
+            clock=clock,
         )
         self.history = BrokerHistory(self.registry, self.inventory, self.connections, clock)
         self.departures = Departures(self.directory, clock)

@@ -440,23 +440,23 @@ class Client(Handling, Closable):
         return await self._subscribe(
             chosen_topics(topic, pattern),
             ConsumerOptions(
-                subscription_name,
-                consumer_type,
-                initial_position,
-                consumer_name,
-                receiver_queue_size,
-                negative_ack_redelivery_delay_ms,
-                redelivery_backoff,
-                unacked_messages_timeout_ms,
-                hold_failed_keys,
-                dead_letter_policy,
-                batch_receive_policy,
-                filter,
-                tags,
-                on_active_changed,
-                chain,
-                ack_grouping_time_ms,
-                replicate_subscription_state_enabled,
+                subscription_name=subscription_name,
+                consumer_type=consumer_type,
+                initial_position=initial_position,
+                consumer_name=consumer_name,
+                receiver_queue_size=receiver_queue_size,
+                negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
+                redelivery_backoff=redelivery_backoff,
+                unacked_messages_timeout_ms=unacked_messages_timeout_ms,
+                hold_failed_keys=hold_failed_keys,
+                dead_letter_policy=dead_letter_policy,
+                batch_receive_policy=batch_receive_policy,
+                filter=filter,
+                tags=tags,
+                on_active_changed=on_active_changed,
+                interceptors=chain,
+                ack_grouping_time_ms=ack_grouping_time_ms,
+                replicated=replicate_subscription_state_enabled,
                 paused=paused,
                 read_compacted=read_compacted,
                 schema=schema,
@@ -632,10 +632,10 @@ class Client(Handling, Closable):
         if not consumer_name and consumer_type is not ConsumerType.Broadcast:
             consumer_name = f"pull-{self._connections.random.getrandbits(64):016x}"
         options = ConsumerOptions(
-            subscription_name,
-            consumer_type,
-            initial_position,
-            consumer_name,
+            subscription_name=subscription_name,
+            consumer_type=consumer_type,
+            initial_position=initial_position,
+            consumer_name=consumer_name,
             negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
             redelivery_backoff=redelivery_backoff,
             hold_failed_keys=hold_failed_keys,
@@ -707,7 +707,13 @@ class Client(Handling, Closable):
 
         self._refuse_if_closed()
         request = publish_request(
-            namespace, exchange, routing_key, payload, headers, priority, ttl_ms
+            namespace=namespace,
+            exchange=exchange,
+            routing_key=routing_key,
+            payload=payload,
+            headers=headers,
+            priority=priority,
+            ttl_ms=ttl_ms,
         )
         return await publish(AnyBroker(self._connections, namespace), request, mandatory)
 

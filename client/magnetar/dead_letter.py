@@ -89,15 +89,15 @@ class DeadLetter:
         if not topic:
             return None
         return cls(
-            topic,
-            properties.get(SUBSCRIPTION, ""),
-            properties.get(MESSAGE_ID, ""),
-            _number(properties, ATTEMPTS),
-            properties.get(REASON, ""),
-            _number(properties, FAILED_AT_MS),
-            _number(properties, PUBLISHED_AT_MS),
-            properties.get(PRODUCER, ""),
-            _number(properties, SEQUENCE_ID),
+            topic=topic,
+            subscription=properties.get(SUBSCRIPTION, ""),
+            message_id=properties.get(MESSAGE_ID, ""),
+            attempts=_number(properties, ATTEMPTS),
+            reason=properties.get(REASON, ""),
+            failed_at_ms=_number(properties, FAILED_AT_MS),
+            published_at_ms=_number(properties, PUBLISHED_AT_MS),
+            producer_name=properties.get(PRODUCER, ""),
+            sequence_id=_number(properties, SEQUENCE_ID),
         )
 
 

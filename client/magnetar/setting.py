@@ -152,13 +152,13 @@ def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
             default: Any = field.default
             minimum, maximum, meaning, at_least, section = field.metadata[_SETTING]
             yield Setting(
-                prefix + field.name,
-                default,
-                minimum,
-                maximum,
-                meaning,
-                at_least and prefix + at_least,
-                section,
+                key=prefix + field.name,
+                default=default,
+                minimum=minimum,
+                maximum=maximum,
+                meaning=meaning,
+                at_least=at_least and prefix + at_least,
+                section=section,
             )
         elif _GROUP in field.metadata:
             part, name = field.metadata[_GROUP]

@@ -329,13 +329,13 @@ class _Job:
     async def _cut(self) -> Cut:
         context = self._context
         cutter = Cutter(
-            self._id,
-            context.metadata,
-            context.ledgers,
-            context.directory,
-            context.send_cut,
-            self._confirm_lock,
-            context.limits.max_pause_s,
+            backup_id=self._id,
+            store=context.metadata,
+            ledgers=context.ledgers,
+            directory=context.directory,
+            send=context.send_cut,
+            sync=self._confirm_lock,
+            max_pause_s=context.limits.max_pause_s,
         )
         try:
             return await self._retried(cutter.cut)
@@ -349,15 +349,15 @@ class _Job:
         pace = Throttle(context.clock, context.limits.rate_bytes).spend
         rechecks = Rechecks(self._repository, self._series, pace)
         self._copier = copier = Copier(
-            self._repository,
-            self._series,
-            cut,
-            context.ledgers,
-            context.offload,
-            context.random,
-            context.transfers.block_bytes,
-            pace,
-            rechecks,
+            repository=self._repository,
+            series=self._series,
+            cut=cut,
+            ledgers=context.ledgers,
+            offload=context.offload,
+            random=context.random,
+            block_bytes=context.transfers.block_bytes,
+            pace=pace,
+            rechecks=rechecks,
         )
         if not self._full:
             await self._retried(

@@ -50,11 +50,11 @@ class RepairParts:
     def copier_at(self, bytes_per_second: float) -> Copier:
         """Return a new copier with its own rate limit."""
         return Copier(
-            self._client,
-            self.ledgers.range_reader,
-            self.roster.now,
-            self._counters,
-            self.clock,
-            self.ledgers.limits,
-            bytes_per_second,
+            client=self._client,
+            range_reader=self.ledgers.range_reader,
+            roster=self.roster.now,
+            counters=self._counters,
+            clock=self.clock,
+            limits=self.ledgers.limits,
+            bytes_per_second=bytes_per_second,
         )

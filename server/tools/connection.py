@@ -52,7 +52,15 @@ async def connected_to(store: MetadataStore, tls: Tls | None = None) -> AsyncIte
         stack.push_async_callback(directory.stop)
         client = FramedBookieClient(TcpNetwork(tls=tls), directory.address, keys, clock, rng)
         stack.push_async_callback(client.close)
-        parts = RepairParts(store, directory, client, clock, rng, _LIMITS, CopyCounters())
+        parts = RepairParts(
+            store=store,
+            directory=directory,
+            client=client,
+            clock=clock,
+            random=rng,
+            limits=_LIMITS,
+            counters=CopyCounters(),
+        )
         await parts.roster.refresh()
         yield parts
 

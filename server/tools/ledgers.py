@@ -28,7 +28,7 @@ _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 4 << 20
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
     """The details of one ledger. `entries` counts confirmed entries. Unknown values are None."""
 
@@ -77,26 +77,33 @@ async def inspect(parts: RepairParts, ledger_id: LedgerId) -> Description:
     name = info.offload.name if info and info.offload else None
     if info is not None and not info.on_bookies:
         state = LedgerState.CLOSED
-        return Description(ledger_id, topic, state, info.entries, info.size_bytes, object=name)
+        return Description(
+            ledger_id=ledger_id,
+            topic=topic,
+            state=state,
+            entries=info.entries,
+            size_bytes=info.size_bytes,
+            object=name,
+        )
     record, _ = await parts.records.get(ledger_id)
     try:
         entries = (await parts.ledgers.open(ledger_id)).last_entry + 1
     except EntryUnknown:
         entries = None
     return Description(
-        ledger_id,
-        topic,
-        record.state,
-        entries,
-        record.length_bytes or None,
-        record.ensemble_size,
-        record.write_quorum,
-        record.ack_quorum,
-        record.created_ms,
-        dict(record.properties),
-        sorted(record.bookies.difference(parts.roster.now().running)),
-        record.fragments,
-        name,
+        ledger_id=ledger_id,
+        topic=topic,
+        state=record.state,
+        entries=entries,
+        size_bytes=record.length_bytes or None,
+        ensemble_size=record.ensemble_size,
+        write_quorum=record.write_quorum,
+        ack_quorum=record.ack_quorum,
+        created_ms=record.created_ms,
+        properties=dict(record.properties),
+        bookies_down=sorted(record.bookies.difference(parts.roster.now().running)),
+        fragments=record.fragments,
+        object=name,
     )
 
 
@@ -185,14 +192,14 @@ def messages_in(entry: Entry) -> list[StoredMessage]:
         view = EntryView(batch)
         return [
             StoredMessage(
-                entry.entry_id,
-                index,
-                prefix.append_time_ms,
-                view.header.producer_name,
-                view.sequence_id(index),
-                view.key(index),
-                view.properties(index),
-                payload,
+                entry_id=entry.entry_id,
+                batch_index=index,
+                append_time_ms=prefix.append_time_ms,
+                producer=view.header.producer_name,
+                sequence_id=view.sequence_id(index),
+                key=view.key(index),
+                properties=view.properties(index),
+                payload=payload,
             )
             for index, payload in enumerate(view.payloads())
         ]

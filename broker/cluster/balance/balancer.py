@@ -68,15 +68,15 @@ class Balancer:
         self.hand_offs = HandOffs(registry, connect, clock, limits)
         self.leader = Leader(me, directory, placement, self._peer, clock, limits)
         self._eviction = Eviction(
-            me,
-            membership,
-            directory,
-            placement,
-            self.hand_offs,
-            claims.unload,
-            connect,
-            clock,
-            limits,
+            broker_id=me,
+            membership=membership,
+            directory=directory,
+            placement=placement,
+            hand_offs=self.hand_offs,
+            unload=claims.unload,
+            connect=connect,
+            clock=clock,
+            limits=limits,
         )
         self._evict_now = asyncio.Event()
         self._loops: list[asyncio.Task[None]] = []

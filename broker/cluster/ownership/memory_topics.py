@@ -146,14 +146,16 @@ class MemoryTopics:
         )
         keeper.namespace_created_ms, keeper.keeps_unacknowledged = created_ms, is_queue
         memory = MemoryLog(
-            name.full,
-            Owner(me.broker_id, me.incarnation, now_ms),
-            LedgerId((now_ms << ID_SHIFT) + self._random.getrandbits(ID_SHIFT - 1)),
-            min(self._limits.memory_segment_bytes, self._limits.memory_topic_bytes // 4),
-            self._clock,
-            log_policy(policies),
-            keeper.segment_began,
-            partial(self.budget.added, keeper),
+            name=name.full,
+            owner=Owner(me.broker_id, me.incarnation, now_ms),
+            first_ledger_id=LedgerId((now_ms << ID_SHIFT) + self._random.getrandbits(ID_SHIFT - 1)),
+            segment_bytes=min(
+                self._limits.memory_segment_bytes, self._limits.memory_topic_bytes // 4
+            ),
+            clock=self._clock,
+            policy=log_policy(policies),
+            on_segment=keeper.segment_began,
+            added=partial(self.budget.added, keeper),
         )
         log = TopicLog(memory, self._cache, self._broker_memory, self._clock)
         topic = self._make(name.full, log, policies)

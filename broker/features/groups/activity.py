@@ -79,14 +79,14 @@ class GroupActivity:
         reason = self._reason(cause, member)
         self._rebalances.setdefault(group, deque(maxlen=MAX_REBALANCES)).appendleft(
             Rebalance(
-                self._clock.wall_ms(),
-                cause.value,
-                f"{reason} ({said[:MAX_TEXT_CHARACTERS]})" if said else reason,
-                member.member_id[:MAX_TEXT_CHARACTERS],
-                member.client_id[:MAX_TEXT_CHARACTERS],
-                address_of(member.host),
-                age_ms,
-                member.rebalance_timeout_ms,
+                time_ms=self._clock.wall_ms(),
+                cause=cause.value,
+                reason=f"{reason} ({said[:MAX_TEXT_CHARACTERS]})" if said else reason,
+                member_id=member.member_id[:MAX_TEXT_CHARACTERS],
+                client_id=member.client_id[:MAX_TEXT_CHARACTERS],
+                address=address_of(member.host),
+                member_age_ms=age_ms,
+                poll_interval_ms=member.rebalance_timeout_ms,
             )
         )
 

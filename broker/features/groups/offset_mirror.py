@@ -194,13 +194,13 @@ class OffsetMirror:
 
 def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
     return MirroredOffset(
-        _sibling(topic, commit.partition).full,
-        commit.topic_created_ms,
-        group,
-        commit.offset,
-        commit.time_ms,
-        commit.reset_ms,
-        commit.source is Source.PEER,
+        topic=_sibling(topic, commit.partition).full,
+        topic_created_ms=commit.topic_created_ms,
+        group=group,
+        offset=commit.offset,
+        time_ms=commit.time_ms,
+        reset_ms=commit.reset_ms,
+        is_translated=commit.source is Source.PEER,
     )
 
 

@@ -55,7 +55,15 @@ class MqttCoordinator:
         self._routing = Routing(host, store, context, journal, delivery)
         self.retained = retained = RetainedStorage(host, store, context, journal)
         self.intake = Intake(host, context, self._report)
-        self.clients = Clients(host, store, context, journal, delivery, self.intake, self.commit)
+        self.clients = Clients(
+            host=host,
+            store=store,
+            context=context,
+            journal=journal,
+            delivery=delivery,
+            intake=self.intake,
+            commit=self.commit,
+        )
         self.links: dict[BrokerLink, None] = {}
         self._admin_calls: set[OnDone] = set()
         """The callbacks of the running admin calls. They get an error if the topic closes."""

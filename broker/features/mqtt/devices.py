@@ -68,30 +68,30 @@ class Devices:
         if (connection := self._online.get(session)) is not None:
             state, since_ms, address = CONNECTED, connection.since_ms, connection.address
         return DeviceSummary(
-            opened.client_id,
-            self.topic,
-            opened.role,
-            state,
-            since_ms,
-            address,
-            opened.expiry_s,
-            len(session.subscriptions),
-            backlog,
-            len(session.in_flight),
+            client_id=opened.client_id,
+            topic=self.topic,
+            user=opened.role,
+            state=state,
+            since_ms=since_ms,
+            address=address,
+            expiry_s=opened.expiry_s,
+            subscriptions=len(session.subscriptions),
+            backlog_messages=backlog,
+            in_flight_messages=len(session.in_flight),
         )
 
     def describe(self, session: MqttSession) -> Device:
         """Return all about a session except its subscriptions."""
         history = session.history or _NO_HISTORY
         return Device(
-            self.summary(session, owed_to(session, self._stored_from)),
-            (),
-            PageInfo(),
-            self._connection(session),
-            _will_of(session),
-            history.disconnect,
-            history.takeovers,
-            history.dropped,
+            summary=self.summary(session, owed_to(session, self._stored_from)),
+            subscriptions=(),
+            page=PageInfo(),
+            connection=self._connection(session),
+            will=_will_of(session),
+            last_disconnect=history.disconnect,
+            takeovers=history.takeovers,
+            dropped=history.dropped,
         )
 
     def subscriptions(self, session: MqttSession) -> Iterator[DeviceSubscription]:

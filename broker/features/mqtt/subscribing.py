@@ -95,7 +95,15 @@ class Subscribing:
                 Opened(group := store.last_session_id + 1, GROUP_PREFIX + name, "", 1)
             )
             self._journal.change(
-                Subscribed(group, without_share(name), MAX_QOS, False, True, 0, first)
+                Subscribed(
+                    session=group,
+                    filter=without_share(name),
+                    qos=MAX_QOS,
+                    no_local=False,
+                    keeps_retain=True,
+                    identifier=0,
+                    first_ordinal=first,
+                )
             )
         options = wanted.qos, wanted.no_local, wanted.keeps_retain, wanted.identifier
         self._journal.change(Subscribed(session.id, name, *options, first), session.is_durable)

@@ -230,7 +230,13 @@ class Cluster:
         found = [await self._coordinator(key, request.key_type) for key in keys]
         one = found[0] if found else FoundCoordinator()
         return FindCoordinatorResponse(
-            0, one.error, one.message, one.node_id, one.host, one.port, found
+            throttle_ms=0,
+            error=one.error,
+            message=one.message,
+            node_id=one.node_id,
+            host=one.host,
+            port=one.port,
+            coordinators=found,
         )
 
     async def _coordinator(self, key: str, key_type: int) -> FoundCoordinator:

@@ -279,15 +279,15 @@ def _produce_rules(stored: str, compacts: bool, max_entry_bytes: int) -> Produce
     has_own_max = bool(text) and _is_size_in_effect(text, max_entry_bytes)
     compression = configs.get("compression.type", "producer")
     return ProduceRules(
-        compacts and "compact" in configs.get(CLEANUP_POLICY, ""),
-        configs.get("message.timestamp.type") == "LogAppendTime",
-        min(int(text), max_bytes) if has_own_max else max_bytes,
-        has_own_max,
-        limit("max.decompressed.message.bytes"),
-        limit("message.timestamp.before.max.ms"),
-        limit("message.timestamp.after.max.ms"),
-        None if compression == "producer" else compression,
-        int({**_DEFAULTS, **configs}.get(f"compression.{compression}.level", 0)),
+        needs_keys=compacts and "compact" in configs.get(CLEANUP_POLICY, ""),
+        has_append_times=configs.get("message.timestamp.type") == "LogAppendTime",
+        max_bytes=min(int(text), max_bytes) if has_own_max else max_bytes,
+        has_own_max=has_own_max,
+        max_decompressed_bytes=limit("max.decompressed.message.bytes"),
+        max_before_ms=limit("message.timestamp.before.max.ms"),
+        max_after_ms=limit("message.timestamp.after.max.ms"),
+        compression=None if compression == "producer" else compression,
+        compression_level=int({**_DEFAULTS, **configs}.get(f"compression.{compression}.level", 0)),
     )
 
 

@@ -74,15 +74,17 @@ class Consumers:
         )
         topics = await self._topics(wanted) if request.epoch >= JOINING else ()
         return Heartbeat(
-            request.member_id,
-            request.instance_id or "",
-            request.epoch,
-            client.header.client_id,
-            f"/{client.address.host}",
-            max(request.rebalance_timeout_ms, 0),
-            wanted,
-            {client.topic_id(x): SubscribedTopic(x.name.local, len(x.indexes)) for x in topics},
-            None
+            member_id=request.member_id,
+            instance_id=request.instance_id or "",
+            epoch=request.epoch,
+            client_id=client.header.client_id,
+            host=f"/{client.address.host}",
+            rebalance_timeout_ms=max(request.rebalance_timeout_ms, 0),
+            wanted=wanted,
+            topics={
+                client.topic_id(x): SubscribedTopic(x.name.local, len(x.indexes)) for x in topics
+            },
+            owned=None
             if owned is None
             else frozenset((x.topic_id, at) for x in owned for at in x.indexes),
             is_full=has_topics and owned is not None and request.rebalance_timeout_ms >= 0,
@@ -150,19 +152,26 @@ def _described(group: AssignedDescription) -> wire.DescribedConsumerGroup:
     names = {key: topic.name for one, _ in group.members for key, topic in one.topics.items()}
     members = [
         wire.DescribedConsumer(
-            one.member_id,
-            one.instance_id or None,
-            None,
-            one.epoch,
-            one.client_id,
-            one.host,
-            one.wanted.topics,
-            one.wanted.pattern,
-            _named(one.assigned, names),
-            _named(target, names),
+            member_id=one.member_id,
+            instance_id=one.instance_id or None,
+            rack=None,
+            epoch=one.epoch,
+            client_id=one.client_id,
+            host=one.host,
+            topics=one.wanted.topics,
+            pattern=one.wanted.pattern,
+            assignment=_named(one.assigned, names),
+            target=_named(target, names),
         )
         for one, target in group.members
     ]
     return wire.DescribedConsumerGroup(
-        0, None, group.group, group.state.value, group.epoch, group.epoch, group.assignor, members
+        error=0,
+        message=None,
+        group=group.group,
+        state=group.state.value,
+        epoch=group.epoch,
+        assignment_epoch=group.epoch,
+        assignor=group.assignor,
+        members=members,
     )

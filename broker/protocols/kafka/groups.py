@@ -57,13 +57,13 @@ class Groups:
         client, header = self._client, self._client.header
         session_ms, rebalance_ms = request.session_timeout_ms, request.rebalance_timeout_ms
         member = MemberInfo(
-            request.member_id,
-            request.instance_id or "",
-            header.client_id,
-            f"/{client.address.host}",
-            session_ms,
-            session_ms if rebalance_ms < 0 else rebalance_ms,
-            {one.name: one.metadata for one in request.protocols},
+            member_id=request.member_id,
+            instance_id=request.instance_id or "",
+            client_id=header.client_id,
+            host=f"/{client.address.host}",
+            session_timeout_ms=session_ms,
+            rebalance_timeout_ms=session_ms if rebalance_ms < 0 else rebalance_ms,
+            protocols={one.name: one.metadata for one in request.protocols},
         )
         join = Join(
             member,

@@ -229,13 +229,13 @@ class Producers:
         producer = Producer(self, key)
         try:
             producer.session = await broker.open_producer(
-                client.credentials.principal_for(producer),
-                topic,
-                f"{NAME_PREFIX}{suffix}",
-                0,
-                producer.on_receipts,
-                producer.on_ended,
-                _ACCESS,
+                principal=client.credentials.principal_for(producer),
+                topic=topic,
+                producer_name=f"{NAME_PREFIX}{suffix}",
+                producer_epoch=0,
+                reply=producer.on_receipts,
+                ended=producer.on_ended,
+                access=_ACCESS,
             )
         except BaseException:
             client.credentials.forget(producer)

@@ -87,13 +87,13 @@ class ShareGroups:
         await subscribe(client, record, names, topics)
         rack = before.rack if request.rack is None else request.rack[:MAX_TEXT_CHARACTERS]
         member = ShareMember(
-            request.member_id,
-            request.epoch,
-            client.header.client_id[:MAX_TEXT_CHARACTERS],
-            f"/{client.address.host}",
-            rack,
-            wanted,
-            {
+            member_id=request.member_id,
+            epoch=request.epoch,
+            client_id=client.header.client_id[:MAX_TEXT_CHARACTERS],
+            host=f"/{client.address.host}",
+            rack=rack,
+            wanted=wanted,
+            topics={
                 client.topic_id(x): SubscribedTopic(name, len(x.indexes))
                 for name, x in topics.items()
             },
@@ -146,9 +146,13 @@ class ShareGroups:
         await client.check_group_topics(
             topic.name for one in found for topic in one.topics.values()
         )
-        epochs = group.epoch, group.epoch
         return wire.DescribedShareGroup(
-            0, None, name, _state(len(found)), *epochs, ASSIGNOR, [*map(_described, found)]
+            group=name,
+            state=_state(len(found)),
+            epoch=group.epoch,
+            assignment_epoch=group.epoch,
+            assignor=ASSIGNOR,
+            members=[*map(_described, found)],
         )
 
     async def list(self) -> Collection[ListedGroup]:
@@ -196,11 +200,11 @@ def _described(member: ShareMember) -> wire.DescribedShareMember:
         for topic_id, one in member.topics.items()
     ]
     return wire.DescribedShareMember(
-        member.member_id,
-        member.rack,
-        member.epoch,
-        member.client_id,
-        member.host,
-        member.wanted,
-        consumers.NamedAssignment(assignment),
+        member_id=member.member_id,
+        rack=member.rack,
+        epoch=member.epoch,
+        client_id=member.client_id,
+        host=member.host,
+        topics=member.wanted,
+        assignment=consumers.NamedAssignment(assignment),
     )

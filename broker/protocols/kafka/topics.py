@@ -379,7 +379,15 @@ def _described(
     definition = DEFINITIONS[name]
     synonym = name if is_set else definition.synonym
     synonyms = [wire.Synonym(synonym, value, source)] if with_synonyms and synonym else []
-    return wire.DescribedConfig(name, value, False, source, False, synonyms, definition.type)
+    return wire.DescribedConfig(
+        name=name,
+        value=value,
+        read_only=False,
+        source=source,
+        is_sensitive=False,
+        synonyms=synonyms,
+        config_type=definition.type,
+    )
 
 
 def _given(listed: Iterable[wire.Config]) -> dict[str, str | None]:

@@ -270,13 +270,13 @@ class Consumer:
         elif request.HasField("start") and not request.durable:
             start = start_position(request.start)
         return OpenConsumer(
-            name.full,
-            subscription,
-            SubscriptionKind(request.type),
-            InitialPosition(bool(request.initial_position)),
-            request.durable,
-            text(request.consumer_name),
-            start,
+            topic=name.full,
+            subscription=subscription,
+            kind=SubscriptionKind(request.type),
+            initial_position=InitialPosition(bool(request.initial_position)),
+            durable=request.durable,
+            consumer_name=text(request.consumer_name),
+            start=start,
             start_inclusive=True,
             start_time_ms=time_ms,
             start_ordinal=None if request.durable else self._consumers.seeks.get(self._seek_key),

@@ -216,7 +216,14 @@ class Producer:
         principal = self._producers.login.principal_for(self)
         try:
             self._session = session = await broker.open_producer(
-                principal, topic, name, 0, self._on_receipts, self._on_ended, access, schema
+                principal=principal,
+                topic=topic,
+                producer_name=name,
+                producer_epoch=0,
+                reply=self._on_receipts,
+                ended=self._on_ended,
+                access=access,
+                schema=schema,
             )
         except ProducerBusy as error:
             if access.mode is AccessMode.EXCLUSIVE and not access.topic_epoch:

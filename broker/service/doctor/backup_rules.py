@@ -66,11 +66,11 @@ def expiry_suspended(*, namespace: str = "", topic: str = "") -> Finding:
         scope = f"namespace {namespace}"
         command = magnetar(resume, namespace=namespace)
     return Finding(
-        WARNING,
-        Code.EXPIRY_SUSPENDED,
-        f"expiry is suspended for {scope}",
-        "not even acknowledged messages are deleted, so the disks fill up",
-        "read the old messages or lengthen their retention, and then resume expiry",
-        command,
-        topic,
+        severity=WARNING,
+        code=Code.EXPIRY_SUSPENDED,
+        problem=f"expiry is suspended for {scope}",
+        effect="not even acknowledged messages are deleted, so the disks fill up",
+        remedy="read the old messages or lengthen their retention, and then resume expiry",
+        command=command,
+        topic=topic,
     )

@@ -94,7 +94,15 @@ def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
     else:
         problem = f"{who} reads too slowly, and is {backlog} behind"
         remedy = "make it subscribe to less, or spread its messages with a shared subscription"
-    yield _finding(code, problem, effect, remedy, command, topic, client_id)
+    yield _finding(
+        code=code,
+        problem=problem,
+        effect=effect,
+        remedy=remedy,
+        command=command,
+        topic=topic,
+        client_id=client_id,
+    )
 
 
 def of_history(
@@ -112,39 +120,39 @@ def of_history(
         last = recent[-1]
         first, second = (x or "an unknown address" for x in (last.old_address, last.new_address))
         yield _finding(
-            Code.CLIENT_ID_SHARED,
-            f"two MQTT clients of {short_name(topic)}, at {first} and {second}, use the client id"
-            f" {quoted(client_id)} and keep taking over each other's session",
-            "each disconnects the other, and gets only a part of the messages",
-            "give each client an id of its own",
-            "get",
-            topic,
-            client_id,
+            code=Code.CLIENT_ID_SHARED,
+            problem=f"two MQTT clients of {short_name(topic)}, at {first} and {second}, use the"
+            f" client id {quoted(client_id)} and keep taking over each other's session",
+            effect="each disconnects the other, and gets only a part of the messages",
+            remedy="give each client an id of its own",
+            command="get",
+            topic=topic,
+            client_id=client_id,
         )
     is_recent = disconnect is not None and disconnect.time_ms > now_ms - RECENT_MS
     if disconnect is not None and is_recent and disconnect.failures >= REPEATED_FAILURES:
         yield _finding(
-            Code.CLIENT_DISCONNECTED,
-            f"the broker has closed the last {disconnect.failures:,} connections of {who}:"
+            code=Code.CLIENT_DISCONNECTED,
+            problem=f"the broker has closed the last {disconnect.failures:,} connections of {who}:"
             f" {disconnect.reason}",
-            "it misses messages or gets them late, and its will is published",
-            "correct the client; if it misses its keep alive, check whether its loop blocks",
-            "get",
-            topic,
-            client_id,
+            effect="it misses messages or gets them late, and its will is published",
+            remedy="correct the client; if it misses its keep alive, check whether its loop blocks",
+            command="get",
+            topic=topic,
+            client_id=client_id,
         )
     for one in dropped:
         if one.cause in LOSSES and one.last_ms > now_ms - RECENT_MS:
             reason, remedy = LOSSES[one.cause]
             messages = "at least " * (one.cause == Drop.DELETED) + counted(one.messages, "message")
             yield _finding(
-                Code.MESSAGES_DROPPED,
-                f"{who} has lost {messages}: {reason}",
-                "they are not sent again",
-                remedy,
-                "get",
-                topic,
-                client_id,
+                code=Code.MESSAGES_DROPPED,
+                problem=f"{who} has lost {messages}: {reason}",
+                effect="they are not sent again",
+                remedy=remedy,
+                command="get",
+                topic=topic,
+                client_id=client_id,
             )
 
 
@@ -157,7 +165,16 @@ def _finding(
 ) -> Finding:
     command = magnetar(f"admin devices {command}", client_id, topic=short_name(topic))
     subject = Subject("device", "/".join(topic.split("/")[2:4]), client_id)
-    return Finding(WARNING, code, problem, effect, remedy, command, topic, subject=subject)
+    return Finding(
+        severity=WARNING,
+        code=code,
+        problem=problem,
+        effect=effect,
+        remedy=remedy,
+        command=command,
+        topic=topic,
+        subject=subject,
+    )
 
 
 def without_effects(findings: list[Finding], of_features: list[Finding]) -> list[Finding]:

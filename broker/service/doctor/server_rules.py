@@ -316,13 +316,16 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
     """Yield a finding if replication to a peer lags. `topic` is the topic that lags most."""
     if lag.waiting or lag.age_s >= LAGGING_S:
         yield Finding(
-            WARNING,
-            Code.REPLICATION_LAGS,
-            f"replication to {lag.peer} {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
-            f"{lag.messages:,} messages exist at this site only, and their space is not freed",
-            f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}",
-            lifting(lag.waiting, topic) or magnetar("admin clusters list"),
-            topic,
+            severity=WARNING,
+            code=Code.REPLICATION_LAGS,
+            problem=f"replication to {lag.peer}"
+            f" {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
+            effect=f"{lag.messages:,} messages exist at this site only, and their space is not"
+            " freed",
+            remedy=f"check the link, the replication rates, and `magnetar cluster health` of"
+            f" {lag.peer}",
+            command=lifting(lag.waiting, topic) or magnetar("admin clusters list"),
+            topic=topic,
         )
 
 

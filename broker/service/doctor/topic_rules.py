@@ -251,16 +251,18 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
         size_bytes, first = sum(ledger.size_bytes for ledger, _ in holders), holders[0][1]
         is_retained = first.reason != "no_subscription"
         yield Finding(
-            NOTE,
-            Code.SPACE_KEPT,
-            f"the space of {name} is not freed: {first.text}",
-            f"{size_bytes:,} bytes stay on the bookies",
-            ("shorten the retention" if is_retained else "subscribe, or set a retention time")
+            severity=NOTE,
+            code=Code.SPACE_KEPT,
+            problem=f"the space of {name} is not freed: {first.text}",
+            effect=f"{size_bytes:,} bytes stay on the bookies",
+            remedy=(
+                "shorten the retention" if is_retained else "subscribe, or set a retention time"
+            )
             + ", which deletes the older messages; or offload them to an object store",
-            magnetar("admin policies set", "retention_minutes=60", topic=name)
+            command=magnetar("admin policies set", "retention_minutes=60", topic=name)
             if first.reason != "retention_time"
             else magnetar("admin topics why-space", name),
-            report.topic,
+            topic=report.topic,
         )
 
 
@@ -269,13 +271,14 @@ def outdated_configs(topic: str, missing: Mapping[str, object]) -> Finding:
     name = short_name(topic)
     changes = [f"{policy}={str(value).lower()}" for policy, value in missing.items()]
     return Finding(
-        WARNING,
-        Code.CONFIGS_OUTDATED,
-        f"an older release stored the Kafka configs of {name}, and ignored a part of them",
-        "it keeps compacted records that Kafka would delete",
-        "set its configs again with Kafka's tools, or set these policies; both delete such records",
-        magnetar("admin policies set", *changes, topic=name),
-        topic,
+        severity=WARNING,
+        code=Code.CONFIGS_OUTDATED,
+        problem=f"an older release stored the Kafka configs of {name}, and ignored a part of them",
+        effect="it keeps compacted records that Kafka would delete",
+        remedy="set its configs again with Kafka's tools, or set these policies; both delete"
+        " such records",
+        command=magnetar("admin policies set", *changes, topic=name),
+        topic=topic,
     )
 
 
@@ -283,39 +286,40 @@ def without_figures(first: str, count: int) -> Finding:
     name = short_name(first)
     others = f" and {counted(count - 1, 'other topic')}" if count > 1 else ""
     return Finding(
-        NOTE,
-        Code.NOT_CHECKED,
-        f"{name}{others} could not be checked: not loaded, and no figures were stored at an unload",
-        "a backlog, or a failure to load, is not reported",
-        "examine each by its name; the console marks them as `figures incomplete`",
-        magnetar("doctor", name),
-        first,
+        severity=NOTE,
+        code=Code.NOT_CHECKED,
+        problem=f"{name}{others} could not be checked: not loaded, and no figures were stored at"
+        " an unload",
+        effect="a backlog, or a failure to load, is not reported",
+        remedy="examine each by its name; the console marks them as `figures incomplete`",
+        command=magnetar("doctor", name),
+        topic=first,
     )
 
 
 def damaged(topic: str, reason: str) -> Finding:
     return Finding(
-        CRITICAL,
-        Code.TOPIC_UNAVAILABLE,
-        f"{short_name(topic)} cannot be loaded: {reason}",
-        "its producers and consumers wait",
-        "a ledger that it needs is lost; if no bookie can bring it back, run `magnetar backup`, and"
-        " restore the topic's intact messages under another name",
-        magnetar(
+        severity=CRITICAL,
+        code=Code.TOPIC_UNAVAILABLE,
+        problem=f"{short_name(topic)} cannot be loaded: {reason}",
+        effect="its producers and consumers wait",
+        remedy="a ledger that it needs is lost; if no bookie can bring it back, run"
+        " `magnetar backup`, and restore the topic's intact messages under another name",
+        command=magnetar(
             "backup restore-topic --skip-damaged --as NEW_NAME",
             short_name(TopicName.parse(topic).base.full),
         ),
-        topic,
+        topic=topic,
     )
 
 
 def unavailable(topic: str, reason: str) -> Finding:
     return Finding(
-        CRITICAL,
-        Code.TOPIC_UNAVAILABLE,
-        f"{short_name(topic)} cannot be loaded: {reason}",
-        "its producers and consumers wait",
-        "start the servers that are down",
-        magnetar("admin bookies list"),
-        topic,
+        severity=CRITICAL,
+        code=Code.TOPIC_UNAVAILABLE,
+        problem=f"{short_name(topic)} cannot be loaded: {reason}",
+        effect="its producers and consumers wait",
+        remedy="start the servers that are down",
+        command=magnetar("admin bookies list"),
+        topic=topic,
     )

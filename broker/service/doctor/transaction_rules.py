@@ -135,13 +135,13 @@ def _finding(topic: str, name: str, problem: str, effect: str, severity: str = W
     parsed = TopicName.parse(topic)
     namespace = f"{parsed.tenant}/{parsed.namespace}"
     return Finding(
-        severity,
-        Code.TRANSACTION_OPEN,
-        f"transaction {name!r} {problem}",
-        effect,
-        _REMEDY,
-        magnetar("admin transactions abort", name, namespace=namespace),
-        parsed.base.full,
+        severity=severity,
+        code=Code.TRANSACTION_OPEN,
+        problem=f"transaction {name!r} {problem}",
+        effect=effect,
+        remedy=_REMEDY,
+        command=magnetar("admin transactions abort", name, namespace=namespace),
+        topic=parsed.base.full,
         subject=Subject(KIND, namespace, name),
     )
 
@@ -170,16 +170,17 @@ def of_half_message(topic: str, oldest: Undecided, now_ms: int) -> Finding:
     name = TopicName.parse(topic).base
     namespace = f"{name.tenant}/{name.namespace}"
     return Finding(
-        WARNING,
-        Code.TRANSACTION_OPEN,
-        f"half message {oldest.message_id!r} of {short_name(name.full)} has been undecided for"
-        f" {duration((now_ms - oldest.publish_time_ms) / 1000)}",
-        "no consumer gets it, and it has no timeout",
-        "connect a producer of the topic whose transaction checker decides it; or roll it back",
-        magnetar(
+        severity=WARNING,
+        code=Code.TRANSACTION_OPEN,
+        problem=f"half message {oldest.message_id!r} of {short_name(name.full)} has been undecided"
+        f" for {duration((now_ms - oldest.publish_time_ms) / 1000)}",
+        effect="no consumer gets it, and it has no timeout",
+        remedy="connect a producer of the topic whose transaction checker decides it;"
+        " or roll it back",
+        command=magnetar(
             "admin transactions abort", f"{name.local}@{oldest.scheduled_id}", namespace=namespace
         ),
-        name.full,
+        topic=name.full,
         subject=Subject(KIND, namespace, f"{name.local}@"),
     )
 

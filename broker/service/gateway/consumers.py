@@ -152,10 +152,11 @@ class Consumers:
         if wanted.max_deliveries:
             policy = DeadLetterPolicy(wanted.max_deliveries, wanted.dead_letter_topic or None)
         options = ConsumerOptions(
-            subscription,
-            wanted.consumer_type,
-            wanted.initial_position,
-            wanted.consumer_name or f"gateway-{connections.random.getrandbits(48):012x}",
+            subscription_name=subscription,
+            consumer_type=wanted.consumer_type,
+            initial_position=wanted.initial_position,
+            consumer_name=wanted.consumer_name
+            or f"gateway-{connections.random.getrandbits(48):012x}",
             dead_letter_policy=policy,
             filter=wanted.filter,
             tags=wanted.tags or "*",
@@ -179,7 +180,11 @@ class Consumers:
         log = self._logs.take(key) or PullLog(
             self._connections,
             partition,
-            ConsumerOptions(subscription, ConsumerType.Shared, consumer_name=consumer_name),
+            ConsumerOptions(
+                subscription_name=subscription,
+                consumer_type=ConsumerType.Shared,
+                consumer_name=consumer_name,
+            ),
             0,
             Subscribed(),
         )
@@ -198,17 +203,17 @@ def _first_that_fit(
     for message in messages:
         message_id = message.message_id
         one = ReceivedMessage(
-            ack_id_of(message_id),
-            str(message_id),
-            message.data,
-            message.partition_key,
-            message.ordering_key,
-            message.properties,
-            message.tag,
-            message.publish_timestamp,
-            message.event_timestamp,
-            message.redelivery_count,
-            message.priority,
+            ack_id=ack_id_of(message_id),
+            message_id=str(message_id),
+            payload=message.data,
+            key=message.partition_key,
+            ordering_key=message.ordering_key,
+            properties=message.properties,
+            tag=message.tag,
+            publish_time_ms=message.publish_timestamp,
+            event_time_ms=message.event_timestamp,
+            redelivery_count=message.redelivery_count,
+            priority=message.priority,
         )
         texts = (one.ack_id, one.key, one.ordering_key, one.tag, *one.properties)
         max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.payload)

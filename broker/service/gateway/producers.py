@@ -157,16 +157,16 @@ class Producers:
         message: OutgoingMessage,
     ) -> int:
         options = options_of(
-            self._clock,
-            message.properties,
-            message.partition_key,
-            message.ordering_key,
-            message.event_timestamp,
-            message.deliver_at,
-            message.deliver_after,
-            message.tag,
-            message.time_to_live,
-            message.priority,
+            clock=self._clock,
+            properties=message.properties,
+            partition_key=message.partition_key,
+            ordering_key=message.ordering_key,
+            event_timestamp=message.event_timestamp,
+            deliver_at=message.deliver_at,
+            deliver_after=message.deliver_after,
+            tag=message.tag,
+            time_to_live=message.time_to_live,
+            priority=message.priority,
         )
         if options.deliver_at_ms is not None and not topic.persistent:
             raise NotSupported(

@@ -148,7 +148,7 @@ class ReceiveOptions:
             raise InvalidArgument("a dead-letter topic needs a max number of deliveries; set both")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ReceivedMessage:
     """A leased message. The field names are those of the gRPC service."""
 

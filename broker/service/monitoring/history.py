@@ -102,13 +102,15 @@ def sum_of_brokers(histories: Iterable[Iterable[BrokerSample]]) -> list[BrokerSa
         for one in {sample.time_ms: sample for sample in history}.values():
             if (other := summed.get(one.time_ms)) is not None:
                 one = BrokerSample(
-                    one.time_ms,
-                    one.incoming_per_second + other.incoming_per_second,
-                    one.outgoing_per_second + other.outgoing_per_second,
-                    one.backlog_messages + other.backlog_messages,
-                    one.storage_bytes + other.storage_bytes,
-                    one.topics + other.topics,
-                    tuple(map(add, one.publish_latencies, other.publish_latencies)),
+                    time_ms=one.time_ms,
+                    incoming_per_second=one.incoming_per_second + other.incoming_per_second,
+                    outgoing_per_second=one.outgoing_per_second + other.outgoing_per_second,
+                    backlog_messages=one.backlog_messages + other.backlog_messages,
+                    storage_bytes=one.storage_bytes + other.storage_bytes,
+                    topics=one.topics + other.topics,
+                    publish_latencies=tuple(
+                        map(add, one.publish_latencies, other.publish_latencies)
+                    ),
                 )
             summed[one.time_ms] = one
     return sorted(summed.values())

@@ -96,16 +96,16 @@ def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:
         return None
     dispatcher = queue.subscription.dispatcher
     return QueueUsage(
-        queue.length.messages,
-        dispatcher.in_flight.messages,
-        queue.consumers,
-        topic.publishing.traffic.read(now_s),
-        dispatcher.traffic.read(now_s),
-        tuple(
+        ready=queue.length.messages,
+        unacknowledged=dispatcher.in_flight.messages,
+        consumers=queue.consumers,
+        incoming=topic.publishing.traffic.read(now_s),
+        outgoing=dispatcher.traffic.read(now_s),
+        attached=tuple(
             _consumer(one, is_active=not (number and queue.rules.single_active_consumer))
             for number, one in enumerate(queue.attached)
         ),
-        owner,
+        owner=owner,
     )
 
 
@@ -163,19 +163,19 @@ def whole_topics(rows: Iterable[TopicUsage]) -> list[TopicUsage]:
 
 def _sum(one: TopicUsage, other: TopicUsage) -> TopicUsage:
     return TopicUsage(
-        one.name,
-        max(one.partitions, other.partitions),
-        one.loaded or other.loaded,
-        one.known and other.known,
-        one.storage_bytes + other.storage_bytes,
-        one.backlog_messages + other.backlog_messages,
-        one.dead_letters + other.dead_letters,
-        max(one.subscriptions, other.subscriptions),
-        max(one.consumers, other.consumers),
-        one.scheduled_messages + other.scheduled_messages,
-        one.incoming_per_second + other.incoming_per_second,
-        one.outgoing_per_second + other.outgoing_per_second,
-        one.feature_backlog_messages + other.feature_backlog_messages,
-        one.store_only_bytes + other.store_only_bytes,
-        one.replication + other.replication,
+        name=one.name,
+        partitions=max(one.partitions, other.partitions),
+        loaded=one.loaded or other.loaded,
+        known=one.known and other.known,
+        storage_bytes=one.storage_bytes + other.storage_bytes,
+        backlog_messages=one.backlog_messages + other.backlog_messages,
+        dead_letters=one.dead_letters + other.dead_letters,
+        subscriptions=max(one.subscriptions, other.subscriptions),
+        consumers=max(one.consumers, other.consumers),
+        scheduled_messages=one.scheduled_messages + other.scheduled_messages,
+        incoming_per_second=one.incoming_per_second + other.incoming_per_second,
+        outgoing_per_second=one.outgoing_per_second + other.outgoing_per_second,
+        feature_backlog_messages=one.feature_backlog_messages + other.feature_backlog_messages,
+        store_only_bytes=one.store_only_bytes + other.store_only_bytes,
+        replication=one.replication + other.replication,
     )

@@ -62,15 +62,15 @@ class RunFigures:
     def run(self, ledger_id: LedgerId, blocks: int, size_bytes: int, time_ms: int) -> CompactedRun:
         """Return the metadata of a run that has the added entries."""
         return CompactedRun(
-            ledger_id,
-            blocks,
-            size_bytes,
-            self._messages,
-            self._start,
-            self.end,
-            self._last_entry,
-            self._last_value,
-            time_ms,
+            ledger_id=ledger_id,
+            blocks=blocks,
+            size_bytes=size_bytes,
+            messages=self._messages,
+            start=self._start,
+            horizon=self.end,
+            last_entry=self._last_entry,
+            last_value=self._last_value,
+            compacted_ms=time_ms,
         )
 
 

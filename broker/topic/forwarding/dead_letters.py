@@ -85,15 +85,15 @@ class DeadLetterLabels:
         producer_name, sequence_id, time_ms, _ = view.origin(index)
         message_id = MessageId(self.partition, entry.ledger_id, entry.entry_id, index)
         letter = DeadLetter(
-            self.topic,
-            self.subscription,
-            str(message_id),
-            self.attempts,
-            self.reason,
-            self.failed_at_ms,
-            time_ms,
-            producer_name,
-            sequence_id,
+            topic=self.topic,
+            subscription=self.subscription,
+            message_id=str(message_id),
+            attempts=self.attempts,
+            reason=self.reason,
+            failed_at_ms=self.failed_at_ms,
+            published_at_ms=time_ms,
+            producer_name=producer_name,
+            sequence_id=sequence_id,
         )
         return with_dead_letter(properties, letter)
 

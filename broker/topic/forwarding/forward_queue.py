@@ -116,7 +116,7 @@ async def _same_version(_source: TopicName, version: int, _target: TopicName) ->
     return version
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ForwardContext:
     """The resources that all `ForwardQueue` objects of a broker share."""
 

@@ -74,13 +74,13 @@ class Duplicates:
         first, last, stats = header.first_sequence_id, header.last_sequence_id, dropped.stats
         count = header.count if last <= highest else min(highest - first + 1, header.count)
         dropped.stats = DuplicateStats(
-            source.name,
-            stats.messages + count,
-            first,
-            highest,
-            stats.since_ms if stats.highest_sequence_id == highest else now_ms,
-            now_ms,
-            stats.payloads,
+            producer_name=source.name,
+            messages=stats.messages + count,
+            sequence_id=first,
+            highest_sequence_id=highest,
+            since_ms=stats.since_ms if stats.highest_sequence_id == highest else now_ms,
+            last_time_ms=now_ms,
+            payloads=stats.payloads,
         )
         is_due = now_ms - dropped.sampled_ms >= SAMPLE_MS
         if is_due and stats.payloads != DIFFERENT and not header.delayed:

@@ -47,7 +47,7 @@ MAX_DISCARD_SERIES: Final = 1_000
 SharedCursor = Subscription | GroupCursor
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class Site:
     """The resources that all replicated topics of a broker share."""
 

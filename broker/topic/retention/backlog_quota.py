@@ -393,14 +393,14 @@ class BacklogQuota:
         self._check_if_due()
         policies = self._host.policies
         return BacklogStatus(
-            self._backlog_bytes(self._floor()),
-            policies.backlog_quota_bytes,
-            0 if self._oldest is None else self._oldest[1],
-            policies.backlog_quota_age_ms,
-            policies.backlog_quota_policy,
-            self._slowest_subscription,
-            self._problem_text() if self._over else None,
-            sum(self.evicted.values()),
+            size_bytes=self._backlog_bytes(self._floor()),
+            limit_bytes=policies.backlog_quota_bytes,
+            oldest_ms=0 if self._oldest is None else self._oldest[1],
+            limit_age_ms=policies.backlog_quota_age_ms,
+            policy=policies.backlog_quota_policy,
+            slowest_subscription=self._slowest_subscription,
+            problem=self._problem_text() if self._over else None,
+            evicted_messages=sum(self.evicted.values()),
         )
 
     def _problem_text(self) -> str:

@@ -118,15 +118,17 @@ class BacklogSummary:
             else:
                 others.append(one.stats(oldest_ms))
         counted = (one.start for one in behind if one.hold.keeps and one.hold.kind.is_backlog)
+        oldest_uncompacted_ms, oldest_compacted_ms = self._compactor.ages.last_read()
         return UnloadedState(
-            log.managed.owner.epoch,
-            log.managed.size_bytes,
-            sum(one.keeps for one in self._holds.of_kind(SUBSCRIPTION)),
-            sum(one.messages for one in behind if one.hold.kind is SUBSCRIPTION),
-            log.index.bytes_from(min(counted, default=log.end_ordinal)),
-            tuple(backlogs),
-            tuple(others),
-            *self._compactor.ages.last_read(),
+            epoch=log.managed.owner.epoch,
+            size_bytes=log.managed.size_bytes,
+            subscriptions=sum(one.keeps for one in self._holds.of_kind(SUBSCRIPTION)),
+            backlog_messages=sum(one.messages for one in behind if one.hold.kind is SUBSCRIPTION),
+            backlog_bytes=log.index.bytes_from(min(counted, default=log.end_ordinal)),
+            backlogs=tuple(backlogs),
+            holds=tuple(others),
+            oldest_uncompacted_ms=oldest_uncompacted_ms,
+            oldest_compacted_ms=oldest_compacted_ms,
             totals=tuple((x.kind, x.messages) for x in self._holds.backlogs()[1:] if x.messages),
             hold_kinds=tuple(sorted({one.kind.code for one in self._holds})),
             offloaded_bytes=log.managed.record.offloaded_bytes,

@@ -150,13 +150,13 @@ async def _messages(topic: Topic) -> list[LedgerSpace]:
             holders.append(Holder(Reason.DUE, Reason.DUE.value))
         found.append(
             LedgerSpace(
-                info.ledger_id,
-                LedgerUse.MESSAGES,
-                log.managed.entries_of(info),
-                log.managed.bytes_of(info),
-                0 if first is None else first,
-                info.last_append_ms,
-                tuple(holders),
+                ledger_id=info.ledger_id,
+                use=LedgerUse.MESSAGES,
+                entries=log.managed.entries_of(info),
+                size_bytes=log.managed.bytes_of(info),
+                first_ordinal=0 if first is None else first,
+                last_append_ms=info.last_append_ms,
+                held_by=tuple(holders),
             )
         )
     return found
@@ -205,13 +205,13 @@ def _state(topic: Topic) -> list[LedgerSpace]:
     in_use = (Holder(Reason.IN_USE, Reason.IN_USE.value),)
     return [
         LedgerSpace(
-            ledger_id,
-            LedgerUse.STATE,
-            -1,
-            topic.log.managed.state.size_bytes if ledger_id == ledgers[-1] else 0,
-            0,
-            0,
-            in_use,
+            ledger_id=ledger_id,
+            use=LedgerUse.STATE,
+            entries=-1,
+            size_bytes=topic.log.managed.state.size_bytes if ledger_id == ledgers[-1] else 0,
+            first_ordinal=0,
+            last_append_ms=0,
+            held_by=in_use,
         )
         for ledger_id in ledgers
     ]
@@ -230,11 +230,27 @@ def _retained(topic: Topic) -> list[LedgerSpace]:
 def _schedule(topic: Topic) -> list[LedgerSpace]:
     record, in_use = topic.log.managed.record, (Holder(Reason.IN_USE, Reason.IN_USE.value),)
     plain = [
-        LedgerSpace(ledger_id, LedgerUse.SCHEDULE, -1, 0, 0, 0, in_use)
+        LedgerSpace(
+            ledger_id=ledger_id,
+            use=LedgerUse.SCHEDULE,
+            entries=-1,
+            size_bytes=0,
+            first_ordinal=0,
+            last_append_ms=0,
+            held_by=in_use,
+        )
         for ledger_id in record.schedule_ledgers
     ]
     runs = [
-        LedgerSpace(run.ledger_id, LedgerUse.SCHEDULE, run.entries, run.size_bytes, 0, 0, in_use)
+        LedgerSpace(
+            ledger_id=run.ledger_id,
+            use=LedgerUse.SCHEDULE,
+            entries=run.entries,
+            size_bytes=run.size_bytes,
+            first_ordinal=0,
+            last_append_ms=0,
+            held_by=in_use,
+        )
         for run in record.schedule_runs
     ]
     return plain + runs
@@ -263,13 +279,31 @@ def _owed(topic: Topic) -> list[LedgerSpace]:
         found.append(LedgerSpace(run.ledger_id, LedgerUse.OWED, *sizes, run.start, 0, held_by))
     if state.unfinished is not None:
         held_by = (Holder(Reason.OPEN, Reason.OPEN.value),)
-        found.append(LedgerSpace(state.unfinished, LedgerUse.OWED, -1, 0, 0, 0, held_by))
+        found.append(
+            LedgerSpace(
+                ledger_id=state.unfinished,
+                use=LedgerUse.OWED,
+                entries=-1,
+                size_bytes=0,
+                first_ordinal=0,
+                last_append_ms=0,
+                held_by=held_by,
+            )
+        )
     return found
 
 
 def _deleted(topic: Topic) -> list[LedgerSpace]:
     due = (Holder(Reason.DUE, Reason.DUE.value),)
     return [
-        LedgerSpace(ledger_id, LedgerUse.DELETED, -1, 0, 0, 0, due)
+        LedgerSpace(
+            ledger_id=ledger_id,
+            use=LedgerUse.DELETED,
+            entries=-1,
+            size_bytes=0,
+            first_ordinal=0,
+            last_append_ms=0,
+            held_by=due,
+        )
         for ledger_id in topic.log.managed.doomed_ledgers
     ]

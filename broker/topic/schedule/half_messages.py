@@ -132,11 +132,11 @@ def _has(view: EntryView, index: int, properties: Mapping[str, str]) -> bool:
 
 def _half_message(scheduled_id: ScheduledId, view: EntryView, index: int) -> HalfMessage:
     return HalfMessage(
-        scheduled_id,
-        view.payload(index),
-        view.key(index),
-        view.properties(index),
-        view.tag(index),
-        view.origin(index).publish_time_ms,
-        view.event_time_ms(index),
+        scheduled_id=scheduled_id,
+        payload=view.payload(index),
+        key=view.key(index),
+        properties=view.properties(index),
+        tag=view.tag(index),
+        publish_time_ms=view.origin(index).publish_time_ms,
+        event_time_ms=view.event_time_ms(index),
     )

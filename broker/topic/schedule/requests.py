@@ -225,13 +225,13 @@ def _described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
     view, index = due.view, due.batch_index
     origin = view.origin(index)
     return ScheduledMessage(
-        due.name,
-        mark.due_ms,
-        origin.producer_name,
-        origin.sequence_id,
-        origin.publish_time_ms,
-        len(view.payload(index)),
-        view.key(index),
+        place=due.name,
+        deliver_at_ms=mark.due_ms,
+        producer_name=origin.producer_name,
+        sequence_id=origin.sequence_id,
+        publish_time_ms=origin.publish_time_ms,
+        size_bytes=len(view.payload(index)),
+        key=view.key(index),
     )
 
 

@@ -147,16 +147,16 @@ class Schedule:
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
         self._compactor = Compactor(
-            self.core,
-            self._store.runs,
-            self._reader,
-            clock,
-            self._freeze,
-            lambda: self._log.fired,
-            self._oldest_ledger,
-            self._changed,
-            host.fail,
-            limits,
+            core=self.core,
+            store=self._store.runs,
+            reader=self._reader,
+            clock=clock,
+            freeze=self._freeze,
+            fired=lambda: self._log.fired,
+            oldest_ledger=self._oldest_ledger,
+            changed=self._changed,
+            failed=host.fail,
+            limits=limits,
         )
 
     # --- lifecycle

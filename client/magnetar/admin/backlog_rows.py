@@ -52,12 +52,12 @@ def backlog_rows(stats: TopicStats) -> list[BacklogRow]:
 def _of_subscription(stats: SubscriptionStats, queue: str) -> BacklogRow:
     is_queue = bool(queue) and stats.name == QUEUE
     return BacklogRow(
-        queue if is_queue else stats.name,
-        QUEUE if is_queue else str(stats.type.value),
-        len({one.name for one in stats.consumers}),
-        stats.backlog_messages,
-        stats.oldest_backlog_ms,
-        stats.unacknowledged_messages,
-        stats.outgoing.messages_per_second,
-        stats,
+        name=queue if is_queue else stats.name,
+        type=QUEUE if is_queue else str(stats.type.value),
+        consumers=len({one.name for one in stats.consumers}),
+        backlog_messages=stats.backlog_messages,
+        oldest_backlog_ms=stats.oldest_backlog_ms,
+        unacknowledged_messages=stats.unacknowledged_messages,
+        messages_per_second=stats.outgoing.messages_per_second,
+        subscription=stats,
     )

@@ -40,7 +40,7 @@ _HOLDS = {None: pb.HOLD_DEFAULT, True: pb.HOLD, False: pb.PASS}
 _log = logging.getLogger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerOptions:
     """The arguments of `Client.subscribe` except the topic. Invalid ones raise InvalidArgument."""
 

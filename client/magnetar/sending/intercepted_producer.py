@@ -59,17 +59,17 @@ class Intercepting(Sending):
             content = payload_of(content, self._outer_schema)
         message = self._intercept(
             OutgoingMessage(
-                content,
-                properties,
-                partition_key,
-                ordering_key,
-                sequence_id,
-                tag,
-                event_timestamp,
-                deliver_at,
-                deliver_after,
-                time_to_live,
-                priority,
+                content=content,
+                properties=properties,
+                partition_key=partition_key,
+                ordering_key=ordering_key,
+                sequence_id=sequence_id,
+                tag=tag,
+                event_timestamp=event_timestamp,
+                deliver_at=deliver_at,
+                deliver_after=deliver_after,
+                time_to_live=time_to_live,
+                priority=priority,
             )
         )
         return self._send(message, transaction)
@@ -127,15 +127,15 @@ class Intercepting(Sending):
     def _send(self, message: OutgoingMessage, transaction: Transaction | None) -> Ticket:
         ticket = super().send(
             message.content,
-            message.properties,
-            message.partition_key,
-            message.ordering_key,
-            message.sequence_id,
-            message.event_timestamp,
-            message.deliver_at,
-            message.deliver_after,
-            message.tag,
-            message.time_to_live,
+            properties=message.properties,
+            partition_key=message.partition_key,
+            ordering_key=message.ordering_key,
+            sequence_id=message.sequence_id,
+            event_timestamp=message.event_timestamp,
+            deliver_at=message.deliver_at,
+            deliver_after=message.deliver_after,
+            tag=message.tag,
+            time_to_live=message.time_to_live,
             priority=message.priority,
             transaction=transaction,
         )

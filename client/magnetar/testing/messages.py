@@ -66,6 +66,14 @@ def make_message(
     batch.options.append((0, options))
     view = EntryView(batch.encode("test", Codec.NONE, clock, counts_delays=False))
     entry = ReceivedEntry(
-        name.full, name.partition, 0, number, view, range(1), redelivery_count, 0, schema=schema
+        topic_name=name.full,
+        partition=name.partition,
+        ledger_id=0,
+        entry_id=number,
+        view=view,
+        indexes=range(1),
+        redelivery_count=redelivery_count,
+        epoch=0,
+        schema=schema,
     )
     return Message(entry, 0)

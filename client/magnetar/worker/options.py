@@ -62,7 +62,7 @@ def check_options(subscription: str, options: HandlerOptions) -> None:
     check_interceptors(options.get("interceptors", ()))
     shared = {one.name for one in fields(ConsumerOptions)}
     given: dict[str, Any] = {name: value for name, value in options.items() if name in shared}
-    ConsumerOptions(subscription, **given)
+    ConsumerOptions(subscription_name=subscription, **given)
 
 
 def overlap(topics: Topics, chosen: tuple[TopicName, ...] | TopicPattern) -> bool:

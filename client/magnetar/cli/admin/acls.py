@@ -80,7 +80,15 @@ def list_acls(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List the ACLs of a namespace."""
-    wanted = AclFilter(principal, operation, resource_type, name, pattern_type, permission, host)
+    wanted = AclFilter(
+        principal=principal,
+        operation=operation,
+        resource_type=resource_type,
+        name=name,
+        pattern_type=pattern_type,
+        permission=permission,
+        host=host,
+    )
     with administration(url) as admin:
         _print(admin.acls.list(namespace, wanted), output)
 
@@ -103,7 +111,15 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete the ACLs that match all given options, and print them."""
-    wanted = AclFilter(principal, operation, resource_type, name, pattern_type, permission, host)
+    wanted = AclFilter(
+        principal=principal,
+        operation=operation,
+        resource_type=resource_type,
+        name=name,
+        pattern_type=pattern_type,
+        permission=permission,
+        host=host,
+    )
     if wanted in (AclFilter(), AclFilter(pattern_type="match")) and not everything:
         raise typer.BadParameter("no filter is given; add one, such as --principal, or add --all")
     with administration(url) as admin:

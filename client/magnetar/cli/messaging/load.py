@@ -278,7 +278,16 @@ def run_load(
         run = uvloop.run
     try:
         report: dict[str, object] = run(
-            _run(url, topic, rate, size, seconds, publish, consume, subscription)
+            _run(
+                url=url,
+                topic=topic,
+                rate=rate,
+                size=size,
+                seconds=seconds,
+                publish=publish,
+                consume=consume,
+                subscription=subscription,
+            )
         )
     except TimeoutError as error:
         raise MagnetarError("some published messages were not received in time") from error

@@ -276,19 +276,19 @@ def standalone(
     usual = USUAL_PORTS if all_protocols else {}
     host = listening_host(host)
     settings = Standalone(
-        data,
-        Address(host, port),
-        Address(host, http_port),
-        advertised_address(host, advertised),
-        accept_loss,
-        _set_values(context, "standalone", changes),
-        _security(context),
-        usual.get("pulsar") if pulsar_port is None else pulsar_port,
-        usual.get("kafka") if kafka_port is None else kafka_port,
-        usual.get("amqp") if amqp_port is None else amqp_port,
-        usual.get("mqtt") if mqtt_port is None else mqtt_port,
-        usual.get("rocketmq") if rocketmq_port is None else rocketmq_port,
-        ObjectStores.of(context.params, create_folders=True),
+        data=data,
+        listen=Address(host, port),
+        admin_listen=Address(host, http_port),
+        advertised=advertised_address(host, advertised),
+        accept_loss=accept_loss,
+        settings=_set_values(context, "standalone", changes),
+        security=_security(context),
+        pulsar_port=usual.get("pulsar") if pulsar_port is None else pulsar_port,
+        kafka_port=usual.get("kafka") if kafka_port is None else kafka_port,
+        amqp_port=usual.get("amqp") if amqp_port is None else amqp_port,
+        mqtt_port=usual.get("mqtt") if mqtt_port is None else mqtt_port,
+        rocketmq_port=usual.get("rocketmq") if rocketmq_port is None else rocketmq_port,
+        stores=ObjectStores.of(context.params, create_folders=True),
     )
     run(lambda: serve_standalone(settings))
 
