@@ -77,7 +77,7 @@ class OwnedQueue:
         self.namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
-        self.operations = QueueOperations(subscription)
+        self.operations = QueueOperations(subscription, host.log, context.clock)
         self.length = QueueLength(subscription, self.operations, host.log, self.current_rules)
         self.length_lock = asyncio.Lock()
         self.dead_letters = ExchangeDeadLetters(

@@ -27,15 +27,12 @@ from magnetar.errors import (
     NotSupported,
     ResourceInUse,
 )
-from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from serverlib.pending_futures import PendingFutures
 from serverlib.runtime.cycles import free_when_unused
 
 GETTER: Final = 0
 """The id of the consumer that serves `get`. It does not count as one of the queue's consumers."""
-GET_TURNS: Final = 3
-GET_POLL_S: Final = 0.002
 GET_TIMEOUT_S: Final = 5.0
 """How long `get` waits for a message that is counted, but that an open transaction may hold up."""
 GET_OFFLOADED_S: Final = 10.0
@@ -391,32 +388,21 @@ class QueueSession:
         return pb.Response()
 
     async def _get(self) -> pb.Response:
-        queue, clock, dispatcher = self._queue, self._queue.clock, self._subscription.dispatcher
+        queue = self._queue
         async with self._getting:
             getter = self._consumers.get(GETTER) or await self._open_consumer(pb.Attach(name="get"))
             queue.note_use()
             await queue.apply_new_rules()
-            session, deadline_s = getter.session, clock.monotonic_s() + GET_TIMEOUT_S
-            session.add_permits(1)
-            for _ in range(GET_TURNS):
-                await yield_to_loop()
-            while session.permits and queue.length.messages and not dispatcher.delivered_everything:
-                waits_for_log = dispatcher.problem or dispatcher.is_reading
-                if clock.monotonic_s() > deadline_s and not waits_for_log:
-                    break
-                if clock.monotonic_s() > deadline_s + GET_OFFLOADED_S and self._is_offloaded:
-                    session.permits = 0
-                    raise ResourceInUse(  # unlike a timeout, this closes only the client's channel
-                        f"cannot get a message from {queue.host.name}: its oldest messages were"
-                        " offloaded, and the object store has not returned them; try again"
-                    )
-                await clock.sleep(GET_POLL_S)
-            session.permits = 0
+            try:
+                await queue.operations.take_one(
+                    getter.session, timeout_s=GET_TIMEOUT_S, offloaded_s=GET_OFFLOADED_S
+                )
+            except StoreUnavailable:
+                raise ResourceInUse(  # unlike a timeout, this closes only the client's channel
+                    f"cannot get a message from {queue.host.name}: its oldest messages were"
+                    " offloaded, and the object store has not returned them; try again"
+                ) from None
         return pb.Response(messages=queue.length.messages)
-
-    @property
-    def _is_offloaded(self) -> bool:
-        return bool(self._queue.host.log.offloaded_until_ms(self._subscription.cursor.floor))
 
     async def _count(self, request: pb.Count) -> pb.Response:
         if request.is_use:

@@ -36,6 +36,7 @@ from broker.topic.rates.rate import Limit
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
+from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock
 
 TURN_BYTES = 1 << 20
@@ -104,7 +105,10 @@ class Dispatcher:
         self.paused = True
         self.restarts = 0
         """Number of calls to `restart`."""
-        self._scheduled = self._is_closed = False
+        self.progress = Waiters()
+        """Woken by each turn, by durable acknowledgements, by a leaving consumer and by `close`."""
+        self.is_closed = False
+        self._scheduled = False
         self._timer: asyncio.TimerHandle | None = None
         self.mode = mode
         self._configure(mode)
@@ -151,7 +155,7 @@ class Dispatcher:
         entries += filter(None, [self.reader.filtered])
         for entry in dict.fromkeys(entries):
             (current,) = await self._log.compacted_blocks.without_erased([entry])
-            if current.removed and not self._is_closed:
+            if current.removed and not self.is_closed:
                 self.sender.skip_removed(current)
 
     # --- status
@@ -234,6 +238,7 @@ class Dispatcher:
         """
         self.consumers.remove(consumer)
         consumer.permits = 0
+        self.progress.wake()
         if self.order is not None:
             self.order.leave(consumer)
         if not self.mode.waits_for_absent:
@@ -312,7 +317,9 @@ class Dispatcher:
             self.sender.picker.offer(consumer)
 
     def close(self) -> None:
-        self.paused = self._is_closed = True
+        self.paused = True
+        self.is_closed = True
+        self.progress.wake()
         self.throttle.close()
         self.epoch_gate.close()
         self.reader.close()
@@ -333,6 +340,7 @@ class Dispatcher:
 
     def _run_turn(self) -> None:
         self._scheduled = False
+        self.progress.wake()  # the waiting tasks run after this turn
         if self.paused:
             return
         if not self._host.may_dispatch() or (self.throttle.queues and not self.throttle.admits()):

@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Final
+
 from broker.api.requests import MessagePosition
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.waiting import Wait
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.subscriptions.subscription import Subscription
+from ledger.offload.waiting import StoreUnavailable
+from magnetar.runtime.clock import Clock, yield_to_loop
+
+MIN_WAIT_S: Final = 0.001
+"""The shortest wait, so that a timer that fires early does not cause a busy loop."""
 
 
 class QueueOperations:
-    """Counts and settles the messages of a subscription that serves as a queue.
+    """Counts, takes and settles the messages of a subscription that serves as a queue.
 
     Messages are named by their positions, so an earlier owner may have delivered them.
     """
 
-    def __init__(self, subscription: Subscription) -> None:
+    def __init__(self, subscription: Subscription, log: TopicLog, clock: Clock) -> None:
+        self._log = log
+        self._clock = clock
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
         self._head = 0
@@ -58,6 +69,54 @@ class QueueOperations:
     def serve_last(self, session: ConsumerSession) -> None:
         """Move a consumer to the end of the round-robin order."""
         self._dispatcher.sender.picker.served(session)
+
+    async def take_one(
+        self, session: ConsumerSession, *, timeout_s: float, offloaded_s: float
+    ) -> None:
+        """Deliver one message to a consumer that has no permits, unless no message is ready.
+
+        A rate limit or an open transaction can hold up a ready message. The call then gives up
+        after `timeout_s`. It keeps waiting while a read of the bookies is slow or fails, because
+        the queue would otherwise seem empty.
+
+        Raises StoreUnavailable if a read of offloaded messages takes a further `offloaded_s`.
+        """
+        deadline_s = self._clock.monotonic_s() + timeout_s
+        session.add_permits(1)
+        try:
+            await yield_to_loop()  # the turn for this permit usually delivers the message
+            while self._expects_delivery(session):
+                left_s = deadline_s - self._clock.monotonic_s()
+                if left_s > 0:
+                    await self._wait_for_progress(left_s)
+                elif not self._waits_for_log():
+                    await yield_to_loop()  # a read may just have ended, and scheduled a turn
+                    if not self._waits_for_log():
+                        return
+                elif left_s + offloaded_s > 0:
+                    await self._wait_for_progress(left_s + offloaded_s)
+                elif self._log.offloaded_until_ms(self._subscription.cursor.floor):
+                    raise StoreUnavailable("the object store has not returned the oldest messages")
+                else:
+                    await self._wait_for_progress(offloaded_s)  # they may be offloaded meanwhile
+        finally:
+            session.revoke_permits()
+
+    def _expects_delivery(self, session: ConsumerSession) -> bool:
+        if self._dispatcher.is_closed or not session.has_permits:
+            return False
+        return self.ready_messages > 0 and not self._dispatcher.delivered_everything
+
+    def _waits_for_log(self) -> bool:
+        return bool(self._dispatcher.problem) or self._dispatcher.is_reading
+
+    async def _wait_for_progress(self, timeout_s: float) -> None:
+        progress = self._dispatcher.progress
+        timer = asyncio.get_running_loop().call_later(max(timeout_s, MIN_WAIT_S), progress.wake)
+        try:
+            await progress.wait()
+        finally:
+            timer.cancel()
 
     # --- outcomes
 

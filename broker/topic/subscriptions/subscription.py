@@ -656,6 +656,7 @@ class Subscription:
     def position_moved(self) -> None:
         """Notify the topic that acknowledgements have become durable."""
         self._host.acknowledged(self)
+        self.dispatcher.progress.wake()
         self.epoch_order.check()
 
     # --- state
