@@ -79,12 +79,20 @@ def denies_topic(acls: CallerAcls, operation: str, topic: str) -> bool:
 def allowable(operation: str, resource: Resource) -> list[Required]:
     """Return the ACLs that together allow an operation. The list is empty if none can."""
     rule = RULES[operation].acl
-    if rule is None or not (rule.can_allow or resource.acl_operation):
+    if rule is None or not resource.namespace or not (rule.can_allow or resource.acl_operation):
         return []
     return [*_required(rule, operation, resource)]
 
 
-def is_allowed(acls: CallerAcls, required: Required) -> bool:
+def first_missing(acls: CallerAcls | None, requirements: list[Required]) -> Required | None:
+    """Return the first requirement that no ACL allows, or None if all are allowed."""
+    for required in requirements:
+        if acls is None or not _is_allowed(acls, required):
+            return required
+    return None
+
+
+def _is_allowed(acls: CallerAcls, required: Required) -> bool:
     """Return whether an ACL allows this. As in Kafka, Create on the cluster covers every topic."""
     if acls.allow(*required):
         return True

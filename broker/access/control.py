@@ -29,7 +29,7 @@ from metadata.cluster import ClusterKeys
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
 from tenants.acl_index import CREATE, DESCRIBE, TOPIC, AclIndex, CallerAcls
-from tenants.grants import GrantCache
+from tenants.grants import GrantCache, NamespacePermissions
 from tenants.roles import split_role
 from tenants.users import UserCache
 
@@ -37,6 +37,7 @@ if TYPE_CHECKING:  # without access control, PyJWT is not imported
     from broker.access.broker_tokens import BrokerTokens
 
 ALL_TENANTS: Final = "*"
+_NO_PERMISSIONS: Final = NamespacePermissions()
 TopicFilter = Callable[[str], bool]
 """Returns whether a caller may see the topic with this full name."""
 QueueFinder = Callable[[TopicName], Awaitable[str]]
@@ -392,7 +393,24 @@ class AccessControl:
                 return LoginOutdated(
                     "the user was deleted, or its password, key or groups changed; log in again"
                 )
-        role, roles = principal.role, principal.names_in("")
+        is_for_peers = rules is not None and rules.for_peers and bool(resource.tenant)
+        decision = self._decide_in_cluster(
+            principal, need, operation, resource, is_for_peers=is_for_peers
+        )
+        return decision or await self._decide_in_tenant(principal, need, operation, resource)
+
+    def _decide_in_cluster(
+        self,
+        principal: Principal,
+        need: Need,
+        operation: str,
+        resource: Resource,
+        *,
+        is_for_peers: bool,
+    ) -> AllowedBy | NotPermitted | None:
+        """Apply the brokers' options. Return None if the tenant's permissions have to decide."""
+        role = principal.role
+        roles = principal.names_in("")
         if roles & self._superusers:
             return AllowedBy.SUPERUSER
         is_restricted = bool(self._metrics_roles or principal.tenant)  # they name all tenants
@@ -401,7 +419,6 @@ class AccessControl:
                 f"role {role!r} may not read the metrics; they are restricted to superusers and"
                 " the roles given with --metrics-role"
             )
-        is_for_peers = rules is not None and rules.for_peers and bool(resource.tenant)
         if need is Need.ROLE:
             return AllowedBy.ANY_ROLE
         if is_for_peers and self._replicates(roles, resource.tenant):
@@ -414,52 +431,56 @@ class AccessControl:
                 f"role {role!r} may not do {operation} on {resource}, which is for superusers; add"
                 f" the role with the brokers' --superuser option{for_peer if is_for_peers else ''}"
             )
-        return await self._decide_in_tenant(principal, need, operation, resource)
+        return None
 
     async def _decide_in_tenant(
         self, principal: Principal, need: Need, operation: str, resource: Resource
     ) -> Decision:
+        """Try ACLs that deny, the provider, administrators, grants, other ACLs, then patterns."""
         assert self._grants_cache is not None
-        role, authorizer = principal.role, self._authorizer
+        role = principal.role
         roles = principal.names_in(resource.tenant)
-        grants: tuple[Grant, ...] = ()
-        acls, patterns = None, []
+        permissions = _NO_PERMISSIONS
         if resource.namespace:
-            grants, index, by_role = await self._grants_cache.permissions(
-                resource.tenant, resource.namespace
-            )
-            acls = None if index is None else await self._acls_of(principal, resource.tenant, index)
-            patterns = [by_role[one] for one in sorted(roles & by_role.keys())] if by_role else []
-        if acls is not None and (denied := acl_rules.denied(acls, operation, resource)):
-            return acl_rules.denial(role, denied, resource)
-        decision = authorizer and await authorizer.decide(principal, need, operation, resource)
-        if authorizer and decision is False:
-            return NotPermitted(
-                f"role {role!r} may not do {operation} on {resource}: the authorization provider"
-                f" {authorizer.name} refuses it"
-            )
-        if decision or roles.intersection(await self._grants_cache.administrators(resource.tenant)):
-            basis = AllowedBy.PROVIDER if decision else AllowedBy.ADMINISTRATOR
-            return await self._refusal_to_delete(role, operation, resource) or basis
-        for grant in () if need is Need.TENANT else grants:
-            if grant.role in roles and _allows(grant, need, resource):
-                return grant
-        required = acl_rules.allowable(operation, resource) if resource.namespace else []
-        missing = [one for one in required if acls is None or not acl_rules.is_allowed(acls, one)]
-        if required and not missing:
-            return await self._refusal_to_delete(role, operation, resource) or required
+            permissions = await self._grants_cache.permissions(resource.tenant, resource.namespace)
+
+        acls = None
+        if permissions.acls is not None:
+            acls = await self._acls_of(principal, resource.tenant, permissions.acls)
+            if denied := acl_rules.denied(acls, operation, resource):
+                return acl_rules.denial(role, denied, resource)
+
+        if self._authorizer is not None:
+            is_allowed = await self._authorizer.decide(principal, need, operation, resource)
+            if is_allowed:
+                return await self._unless_protected(AllowedBy.PROVIDER, role, operation, resource)
+            if is_allowed is False:
+                return NotPermitted(
+                    f"role {role!r} may not do {operation} on {resource}: the authorization"
+                    f" provider {self._authorizer.name} refuses it"
+                )
+
+        if roles.intersection(await self._grants_cache.administrators(resource.tenant)):
+            return await self._unless_protected(AllowedBy.ADMINISTRATOR, role, operation, resource)
+
+        if need is not Need.TENANT:
+            for grant in permissions.grants:
+                if grant.role in roles and _allows(grant, need, resource):
+                    return grant
+
+        required = acl_rules.allowable(operation, resource)
+        missing = acl_rules.first_missing(acls, required)
+        if required and missing is None:
+            return await self._unless_protected(required, role, operation, resource)
+
+        patterns = [
+            permissions.patterns[name] for name in sorted(roles & permissions.patterns.keys())
+        ]
         if patterns and (wanted := await self._required_pattern(operation, resource)):
-            met = next((one for one in patterns if wanted.is_met_by([one])), None)
-            return met or pattern_rules.refusal(role, wanted, patterns[0], resource)
-        by_acl = ""
-        if missing and (acls is not None or not resource.topic) and missing[0].name is not None:
-            by_acl = acl_rules.allowing_command(principal.name, missing[0], resource)
-        error = _missing(role, need, operation, resource, grants)
-        if not by_acl:
-            return error
-        remedy = f"{str(error).removeprefix(f'{error.problem}; ')}; or, for this alone: {by_acl}"
-        commands = (*error.commands, by_acl) if acls is None else (by_acl, *error.commands)
-        return NotPermitted.with_remedy(error.problem, remedy, *commands)
+            return pattern_rules.decide(role, wanted, patterns, resource)
+
+        refusal = _missing(role, need, operation, resource, permissions.grants)
+        return _with_acl_remedy(refusal, principal, missing, resource, has_acls=acls is not None)
 
     async def _required_pattern(
         self, operation: str, resource: Resource
@@ -478,16 +499,16 @@ class AccessControl:
             for role, allowed in self._replication_roles
         )
 
-    async def _refusal_to_delete(
-        self, role: str, operation: str, resource: Resource
-    ) -> NotPermitted | None:
-        """Return an error if deleting the resource would remove protected policies, or else None.
+    async def _unless_protected(
+        self, allowed: Decision, role: str, operation: str, resource: Resource
+    ) -> Decision:
+        """Return `allowed`, or an error if the operation would delete protected policies.
 
         The option --protect-limits protects the rate and limit policies: only superusers may change
         or remove them.
         """
         if not self._protect_limits or not RULES[operation].deletes_policies:
-            return None
+            return allowed
         assert self._grants_cache is not None
         names = await self._grants_cache.policy_names(
             resource.tenant, resource.namespace, resource.topic
@@ -497,7 +518,7 @@ class AccessControl:
                 f"role {role!r} may not delete {resource}, since that would remove"
                 f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it"
             )
-        return None
+        return allowed
 
 
 def _allows(grant: Grant, need: Need, resource: Resource) -> bool:
@@ -547,6 +568,27 @@ def _missing(
         f"role {role!r} lacks the grant to {need.value} on {resource}{subscription}",
         f"an administrator of the tenant can run: {start} {action} {where}",
         *(f"{start} {one} {where}" for one in choices),
+    )
+
+
+def _with_acl_remedy(
+    refusal: NotPermitted,
+    principal: Principal,
+    missing: acl_rules.Required | None,
+    resource: Resource,
+    *,
+    has_acls: bool,
+) -> NotPermitted:
+    """Add the command that creates the missing ACL. It comes first if the namespace has ACLs."""
+    if missing is None or missing.name is None:
+        return refusal
+    if resource.topic and not has_acls:  # A grant can be limited to a topic too.
+        return refusal
+    by_acl = acl_rules.allowing_command(principal.name, missing, resource)
+    by_grant = str(refusal).removeprefix(f"{refusal.problem}; ")
+    commands = (by_acl, *refusal.commands) if has_acls else (*refusal.commands, by_acl)
+    return NotPermitted.with_remedy(
+        refusal.problem, f"{by_grant}; or, for this alone: {by_acl}", *commands
     )
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import replace
 from shlex import join, quote
 from typing import Final, NamedTuple
@@ -29,12 +29,6 @@ class Required(NamedTuple):
     kind: str
     name: str = ""
 
-    def is_met_by(self, permissions: Iterable[PatternPermission]) -> bool:
-        return any(
-            self.kind == ANY_PATTERN or matches(getattr(one, self.kind), self.name)
-            for one in permissions
-        )
-
 
 def on_name(operation: str, resource: Resource) -> Required | None:
     """Return what a request for an exchange or a queue requires, or None if no pattern will do."""
@@ -59,7 +53,19 @@ def on_topic(operation: str, resource: Resource, queue: str) -> Required | None:
     return None
 
 
-def refusal(
+def decide(
+    role: str, required: Required, held: Sequence[PatternPermission], where: Resource
+) -> PatternPermission | NotPermitted:
+    """Return the first of a caller's permissions that meets the requirement, or the refusal."""
+    if required.kind == ANY_PATTERN:
+        return held[0]
+    for permission in held:
+        if matches(getattr(permission, required.kind), required.name):
+            return permission
+    return _refusal(role, required, held[0], where)
+
+
+def _refusal(
     role: str, required: Required, held: PatternPermission, where: Resource
 ) -> NotPermitted:
     """Describe the pattern that does not match, and the command that adds the name to it."""

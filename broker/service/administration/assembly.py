@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from broker.access.context import acting_as, require_principal
@@ -115,34 +116,10 @@ def administration_of(
         with acting_as(SYSTEM):
             await topics.topics.finish_deletion(topic)
 
-    async def permit_policies(names: Iterable[str]) -> None:
-        principal = require_principal()
-        if RATE_POLICIES.intersection(names):
-            await broker.permit(principal, SET_RATES, Resource())
-        if ISOLATION_POLICIES.intersection(names):
-            await broker.permit(principal, SET_ISOLATION, Resource())
-        if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
-            await broker.permit(principal, SET_LIMITS, Resource())
-        if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
-            raise NotSupported(
-                "cannot set a minimum compaction lag during an upgrade, because older brokers would"
-                " ignore it; try again ten minutes after all brokers were upgraded"
-            )
-        if EXPIRY_SUSPENDED in names and broker.parts.site.level() < SUSPENDED_EXPIRY:
-            raise NotSupported(
-                "cannot suspend expiry during an upgrade, because older brokers would ignore that;"
-                " try again ten minutes after all brokers were upgraded"
-            )
-        if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
-            raise NotSupported(
-                "cannot join MQTT to amq.topic during an upgrade, because older brokers would"
-                " ignore that; try again ten minutes after all brokers were upgraded"
-            )
-
     tenants = TenantAdministration(
         store,
         defaults=defaults,
-        permit=permit_policies,
+        permit=partial(_permit_policies, broker),
         check_topic=broker.internal_topics.check_policies,
         clock=clock,
         on_deleted=broker.parts.empty_folders.delete_soon,
@@ -247,3 +224,29 @@ def administration_of(
         clock,
     )
     return AssembledAdministration(Administration(broker, api), resume_deletion)
+
+
+async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
+    """Refuse the policies that the caller may not change, or that older brokers would ignore."""
+    principal = require_principal()
+    if RATE_POLICIES.intersection(names):
+        await broker.permit(principal, SET_RATES, Resource())
+    if ISOLATION_POLICIES.intersection(names):
+        await broker.permit(principal, SET_ISOLATION, Resource())
+    if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
+        await broker.permit(principal, SET_LIMITS, Resource())
+    if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
+        raise NotSupported(
+            "cannot set a minimum compaction lag during an upgrade, because older brokers would"
+            " ignore it; try again ten minutes after all brokers were upgraded"
+        )
+    if EXPIRY_SUSPENDED in names and broker.parts.site.level() < SUSPENDED_EXPIRY:
+        raise NotSupported(
+            "cannot suspend expiry during an upgrade, because older brokers would ignore that;"
+            " try again ten minutes after all brokers were upgraded"
+        )
+    if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
+        raise NotSupported(
+            "cannot join MQTT to amq.topic during an upgrade, because older brokers would"
+            " ignore that; try again ten minutes after all brokers were upgraded"
+        )

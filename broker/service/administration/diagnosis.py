@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from broker.access.context import require_principal
@@ -12,6 +12,7 @@ from broker.service.administration import suspended_expiry
 from broker.service.administration.cluster_view import ClusterUsage, ClusterView
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.inactive_permissions import InactivePermissions
+from broker.service.administration.inspection import Symptoms
 from broker.service.administration.local_inspection import MAX_SUSPECTS
 from broker.service.administration.merging import sum_of_topics
 from broker.service.administration.outdated_configs import OutdatedConfigs
@@ -100,32 +101,18 @@ class Diagnosis:
             self._tenants_at_limits(topic),
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
-        found += (of_features := [one for report in reports for one in report.findings])
-        refusals = [one for report in reports for one in report.refusals]
-        found += refusal_rules.of_refusals(
-            [x for x in refusals if not tenant_rules.explains(found, x)]
-        )
+        of_features = [finding for report in reports for finding in report.findings]
+        found += of_features
+        found += _of_refusals(reports, known=found)
         if not topic:
             found += await self._of_backups()
             if with_gaps:
                 found += await self._inactive_permissions()
-            suspects = _whole_topics(one for report in reports for one in report.topics)
-            if any(one.groups for one in suspects):
-                suspects = [*await self._groups.with_members(suspects)]
-            is_partial = bool(silent.brokers) or any(
-                len(one.topics) >= MAX_SUSPECTS for one in reports
-            )
-            found += (one for one in self._of_topics(suspects, is_partial) if one.severity != NOTE)
-        for unroutable in sum_of_unroutable(one.unroutable for one in reports):
+            found += await self._of_suspects(reports, silent)
+        for unroutable in sum_of_unroutable(report.unroutable for report in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
         found = worst_first(await self._queues.as_queues(_only_causes(found, of_features), silent))
-        omitted = sum(one.omitted_topics for one in reports)
-        if len(found) > MAX_FINDINGS or omitted:
-            what = f"{counted(omitted, 'more topic')} with a problem" if omitted else "some topics"
-            found[MAX_FINDINGS:] = [
-                not_checked(what, "there are too many findings", remedy="name a topic")
-            ]
-        return found
+        return _truncated(found, omitted_topics=sum(report.omitted_topics for report in reports))
 
     def of_topics(self, topics: list[TopicStats]) -> list[Finding]:
         """Return the findings that follow from these statistics alone, worst first."""
@@ -151,6 +138,15 @@ class Diagnosis:
         )
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
+
+    async def _of_suspects(self, reports: Sequence[Symptoms], silent: Silent) -> list[Finding]:
+        """Return the problems of the topics that the brokers have ranked worst, without notes."""
+        suspects = _whole_topics(stats for report in reports for stats in report.topics)
+        if any(stats.groups for stats in suspects):
+            suspects = [*await self._groups.with_members(suspects)]
+        is_truncated = any(len(report.topics) >= MAX_SUSPECTS for report in reports)
+        found = self._of_topics(suspects, is_partial=is_truncated or bool(silent.brokers))
+        return [finding for finding in found if finding.severity != NOTE]
 
     async def _of_backups(self) -> list[Finding]:
         if not await self._broker.access.allows(require_principal(), "backups.list", Resource()):
@@ -242,6 +238,29 @@ def gaps_in(usage: ClusterUsage) -> list[Finding]:
     if usage.silent_brokers or not unknown:
         return []
     return [topic_rules.without_figures(unknown[0], len(unknown))]
+
+
+def _of_refusals(reports: Sequence[Symptoms], known: list[Finding]) -> Iterable[Finding]:
+    """Return findings for the refused requests that no known finding explains."""
+    unexplained = [
+        refusal
+        for report in reports
+        for refusal in report.refusals
+        if not tenant_rules.explains(known, refusal)
+    ]
+    return refusal_rules.of_refusals(unexplained)
+
+
+def _truncated(found: list[Finding], omitted_topics: int) -> list[Finding]:
+    """Return the first `MAX_FINDINGS`, and one more that says so if anything is left out."""
+    if omitted_topics:
+        what = f"{counted(omitted_topics, 'more topic')} with a problem"
+    elif len(found) > MAX_FINDINGS:
+        what = "some topics"
+    else:
+        return found
+    notice = not_checked(what, "there are too many findings", remedy="name a topic")
+    return [*found[:MAX_FINDINGS], notice]
 
 
 def _only_causes(found: list[Finding], of_features: list[Finding]) -> list[Finding]:

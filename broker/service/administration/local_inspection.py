@@ -45,6 +45,7 @@ from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.retention.offload_report import read_error
+from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding
@@ -225,40 +226,57 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
 
     Among topics with consumers, the oldest backlog wins, so that busy topics hide no stuck one.
     """
-    behind = [one for one in topic.state.subscriptions.values() if one.backlog_messages]
-    behind = [one for one in behind if not is_delaying(topic, one)]
-    backlog = sum(one.backlog_messages for one in behind)
-    links = topic.replication.peers() if topic.policies.replication_clusters else ()
+    behind = [
+        subscription
+        for subscription in topic.state.subscriptions.values()
+        if subscription.backlog_messages and not is_delaying(topic, subscription)
+    ]
+    backlog = sum(subscription.backlog_messages for subscription in behind)
+    peers = topic.replication.peers() if topic.policies.replication_clusters else ()
+    if _is_blocked(topic) or any(peer.waiting for peer in peers):
+        return _BLOCKED, backlog
+    if _is_unattended(topic, behind):
+        return _UNATTENDED, backlog
+    lags_s = [peer.backlog_seconds for peer in peers if peer.backlog_messages]
+    lags_s += _backlog_ages_s(topic, behind, now_ms)
+    if _may_lose_messages(topic, now_ms) or _cannot_offload(topic):
+        lags_s.append(LAGGING_S)
+    return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)
+
+
+def _is_blocked(topic: Topic) -> bool:
     has_quota = max(topic.policies.backlog_quota_bytes, topic.policies.backlog_quota_age_ms) >= 0
-    if (
+    exchange = topic.features.get(MqttExchange)
+    return bool(
         topic.log.managed.blocked_reason
         or topic.schedule.blocked_reason
         or (has_quota and topic.quota.status().problem)
         or topic.quota.evicted
         or read_error(topic)
         or topic.forward_queues.problems
-        or ((exchange := topic.features.get(MqttExchange)) and exchange.problem)
+        or (exchange and exchange.problem)
         or (topic.publishing.throttle.on and topic.publishing.throttle.throttled)
-        or any(one.waiting for one in links)
-    ):
-        return _BLOCKED, backlog
-    if any(not one.consumers and one.name not in topic.replication.subscriptions for one in behind):
-        return _UNATTENDED, backlog
+    )
+
+
+def _is_unattended(topic: Topic, behind: Iterable[Subscription]) -> bool:
+    """Return whether the topic keeps messages that nobody is reading."""
+    for subscription in behind:
+        if not subscription.consumers and subscription.name not in topic.replication.subscriptions:
+            return True
     is_large = topic.features.get(Mqtt) and topic.log.managed.size_bytes >= MQTT_KEPT_BYTES
-    if is_large and topic.holds.of_kind(FIRST_SUBSCRIPTION):
-        return _UNATTENDED, backlog
-    lags_s = [one.backlog_seconds for one in links if one.backlog_messages]
-    lags_s += ((now_ms - (topic.backlogs.oldest_ms(one) or now_ms)) / 1000 for one in behind)
-    if topic.log.transactions.open or any(True for one in topic.features for _ in one.holds()):
-        # An age of 0 is unknown until the statistics are read.
-        lags_s += (
-            (now_ms - (one.oldest_backlog_ms or now_ms)) / 1000
-            for one in topic.backlogs.stats()
-            if one.kind not in OTHER_KINDS
-        )
-    if _may_lose_messages(topic, now_ms) or _cannot_offload(topic):
-        lags_s.append(LAGGING_S)
-    return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)
+    return bool(is_large and topic.holds.of_kind(FIRST_SUBSCRIPTION))
+
+
+def _backlog_ages_s(topic: Topic, behind: Iterable[Subscription], now_ms: int) -> list[float]:
+    """Return the age of each backlog. An age of 0 is unknown until the statistics are read."""
+    oldest_ms = [topic.backlogs.oldest_ms(subscription) for subscription in behind]
+    if topic.log.transactions.open or any(
+        True for feature in topic.features for _ in feature.holds()
+    ):
+        holds = topic.backlogs.stats()
+        oldest_ms += (hold.oldest_backlog_ms for hold in holds if hold.kind not in OTHER_KINDS)
+    return [(now_ms - time_ms) / 1000 if time_ms else 0.0 for time_ms in oldest_ms]
 
 
 def _cannot_offload(topic: Topic) -> bool:

@@ -42,6 +42,16 @@ SUMMED: Final = (
     "draining_keys",
 )
 """The fields of `SubscriptionStats` that are summed."""
+_SUMMED_OF_TOPIC: Final = (
+    "storage_bytes",
+    "state_bytes",
+    "pending_publish_bytes",
+    "waiting_producers",
+    "scheduled_messages",
+    "expired_messages",
+    "dead_lettered_messages",
+    "dropped_messages",
+)
 
 
 def _sum_of_compactions(parts: Sequence[CompactionStats]) -> CompactionStats | None:
@@ -78,10 +88,7 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
 
     A count that is unknown (-1) in any partition is unknown in the sum.
     """
-    by_name: dict[str, list[SubscriptionStats]] = {}
-    for partition in partitions:
-        for subscription in partition.subscriptions:
-            by_name.setdefault(subscription.name, []).append(subscription)
+    sums = {field: sum(getattr(part, field) for part in partitions) for field in _SUMMED_OF_TOPIC}
     return TopicStats(
         topic=topic,
         created_ms=min((one.created_ms for one in partitions if one.created_ms), default=0),
@@ -90,35 +97,38 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         outgoing=sum((one.outgoing for one in partitions), Traffic()),
         messages=_sum(one.messages for one in partitions),
         entries=_sum(one.entries for one in partitions),
-        storage_bytes=sum(one.storage_bytes for one in partitions),
-        state_bytes=sum(one.state_bytes for one in partitions),
-        pending_publish_bytes=sum(one.pending_publish_bytes for one in partitions),
         ledgers=tuple(ledger for one in partitions for ledger in one.ledgers),
         producers=tuple(producer for one in partitions for producer in one.producers),
-        waiting_producers=sum(one.waiting_producers for one in partitions),
-        subscriptions=tuple(sum_of_partitions(found) for found in by_name.values()),
-        blocked=tuple(
-            Blocked(reason.reason, f"{one.topic}: {reason.text}")
-            for one in partitions
-            for reason in one.blocked
-        ),
-        scheduled_messages=sum(one.scheduled_messages for one in partitions),
+        subscriptions=_sum_of_subscriptions(partitions),
+        blocked=_blocked(partitions),
         next_due_ms=min((one.next_due_ms for one in partitions if one.next_due_ms), default=0),
-        expired_messages=sum(one.expired_messages for one in partitions),
-        dead_lettered_messages=sum(one.dead_lettered_messages for one in partitions),
-        dropped_messages=sum(one.dropped_messages for one in partitions),
         compaction=_sum_of_compactions([one.compaction for one in partitions if one.compaction]),
         partitions=tuple(partitions),
-        replication=tuple(
-            _sum_of_peer(cluster, partitions)
-            for cluster in sorted({peer.cluster for one in partitions for peer in one.replication})
-        ),
+        replication=_sum_of_peers(partitions),
         origins=_origins(partitions),
         standby=min(one.standby for one in partitions),
         groups=_sum_of_groups(partitions),
         holds=_sum_of_holds(partitions),
         duplicates=_sum_of_duplicates(partitions),
         offload=_sum_of_offloads(partitions),
+        **sums,
+    )
+
+
+def _sum_of_subscriptions(partitions: Sequence[TopicStats]) -> tuple[SubscriptionStats, ...]:
+    by_name: dict[str, list[SubscriptionStats]] = {}
+    for partition in partitions:
+        for subscription in partition.subscriptions:
+            by_name.setdefault(subscription.name, []).append(subscription)
+    return tuple(sum_of_partitions(parts) for parts in by_name.values())
+
+
+def _blocked(partitions: Sequence[TopicStats]) -> tuple[Blocked, ...]:
+    """Return the reasons of all partitions, each with the name of its partition."""
+    return tuple(
+        Blocked(blocked.reason, f"{partition.topic}: {blocked.text}")
+        for partition in partitions
+        for blocked in partition.blocked
     )
 
 
@@ -174,9 +184,12 @@ def _sum_of_groups(partitions: Sequence[TopicStats]) -> tuple[GroupStats, ...]:
     return tuple(GroupStats(*one) for one in sorted(backlogs.items()))
 
 
-def _sum_of_peer(cluster: str, partitions: Sequence[TopicStats]) -> ReplicationStats:
-    parts = [peer for one in partitions for peer in one.replication if peer.cluster == cluster]
-    return sum_of_links(cluster, parts)
+def _sum_of_peers(partitions: Sequence[TopicStats]) -> tuple[ReplicationStats, ...]:
+    by_cluster: dict[str, list[ReplicationStats]] = {}
+    for partition in partitions:
+        for peer in partition.replication:
+            by_cluster.setdefault(peer.cluster, []).append(peer)
+    return tuple(sum_of_links(cluster, by_cluster[cluster]) for cluster in sorted(by_cluster))
 
 
 def sum_of_links(cluster: str, parts: Sequence[ReplicationStats]) -> ReplicationStats:

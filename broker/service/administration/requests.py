@@ -60,7 +60,7 @@ from tenants.policy_view import PolicyView
 from tenants.users import UserAdministration
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class AdministrationApi:
     """All admin operations, grouped by subject. `Administration.request` yields this object.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, NamedTuple
 
 from broker.access.context import require_principal
@@ -128,20 +129,19 @@ class LocalTransactions:
 
     async def part(self, wanted: TransactionFilter, page: PageRequest) -> Rows[OpenTransaction]:
         """Return this broker's rows that the current principal may see, up to the page's end."""
-        broker, places, rows = self._broker, _Places(self._broker.access), []
+        broker = self._broker
+        places = _Places(broker.access)
         unloaded = await broker.stored_states.unloaded()
         busy = await loading_or_closing(broker.registry, Transactions, _is_coordinator)
         coordinators = filter(_may_coordinate, unloaded)
         stored = await broker.stored_states.summaries(coordinators, records.FORMAT, _unfinished_in)
-        by_topic, loaded = stored.by_topic, [x for x in broker.registry.all() if not x.closing]
+        by_topic = stored.by_topic
+        loaded = [topic for topic in broker.registry.all() if not topic.closing]
         for topic in loaded:
             if may_be_internal(topic.name) and (feature := topic.features.get(Transactions)):
                 by_topic[topic.name] = [*feature.store.unfinished.values()]
-        for number, one in enumerate((x for some in by_topic.values() for x in some), 1):
-            if row := await _row_of(one, wanted, places):
-                rows.append(row)
-            if not number % ROWS_PER_TURN:
-                await yield_to_loop()
+        rows = await _rows_of(chain.from_iterable(by_topic.values()), wanted, places)
+
         problem = "" if broker.inventory.complete else STILL_LISTING
         if await places.visible(busy):
             problem = STILL_LOADING
@@ -150,17 +150,10 @@ class LocalTransactions:
         for place in await places.visible(one.name for one in unloaded if one.has_schedule):
             if wanted.has_namespace(place.namespace):  # `ScheduleScanner` loads it
                 problem = f"{place.topic} may have half messages, and is about to be loaded again"
-        for topic in (one for one in loaded if one.schedule.count):
-            try:
-                found = await _half_messages(topic, wanted, places)
-            except MagnetarError as error:
-                problem = f"it cannot read the half messages of {topic.name}: {error}"
-                continue
-            if len(found) > MAX_HALF_MESSAGES:
-                problem = f"it lists only {MAX_HALF_MESSAGES:,} half messages of {topic.name}"
-            rows += (
-                x for x in found[:MAX_HALF_MESSAGES] if wanted.has_name(x.id, x.transactional_id)
-            )
+
+        half_messages, unlisted = await _half_message_rows(loaded, wanted, places)
+        rows += half_messages
+        problem = unlisted or problem
         return COLUMNS.part(rows, page, {broker.settings.broker_id: problem} if problem else {})
 
 
@@ -179,6 +172,18 @@ def _unfinished_in(_topic: TopicRecord, stored: Sequence[CoordinatorRecord]) -> 
     for record in stored:
         store.apply(record)
     return [*store.unfinished.values()]
+
+
+async def _rows_of(
+    transactions: Iterable[Unfinished], wanted: TransactionFilter, places: _Places
+) -> list[OpenTransaction]:
+    rows = []
+    for number, transaction in enumerate(transactions, 1):
+        if row := await _row_of(transaction, wanted, places):
+            rows.append(row)
+        if not number % ROWS_PER_TURN:
+            await yield_to_loop()
+    return rows
 
 
 async def _row_of(
@@ -211,6 +216,27 @@ async def _row_of(
         len(topics),
         any(one.stores_groups for one in used),
     )
+
+
+async def _half_message_rows(
+    topics: Iterable[Topic], wanted: TransactionFilter, places: _Places
+) -> tuple[list[OpenTransaction], str]:
+    """Return the wanted half messages, and why some are missing, or "" if none are."""
+    rows: list[OpenTransaction] = []
+    problem = ""
+    for topic in topics:
+        if not topic.schedule.count:
+            continue
+        try:
+            found = await _half_messages(topic, wanted, places)
+        except MagnetarError as error:
+            problem = f"it cannot read the half messages of {topic.name}: {error}"
+            continue
+        if len(found) > MAX_HALF_MESSAGES:
+            problem = f"it lists only {MAX_HALF_MESSAGES:,} half messages of {topic.name}"
+        listed = found[:MAX_HALF_MESSAGES]
+        rows += (row for row in listed if wanted.has_name(row.id, row.transactional_id))
+    return rows, problem
 
 
 async def _half_messages(
