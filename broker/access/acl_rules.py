@@ -87,12 +87,12 @@ def allowable(operation: str, resource: Resource) -> list[Required]:
 def first_missing(acls: CallerAcls | None, requirements: list[Required]) -> Required | None:
     """Return the first requirement that no ACL allows, or None if all are allowed."""
     for required in requirements:
-        if acls is None or not _is_allowed(acls, required):
+        if acls is None or not is_allowed(acls, required):
             return required
     return None
 
 
-def _is_allowed(acls: CallerAcls, required: Required) -> bool:
+def is_allowed(acls: CallerAcls, required: Required) -> bool:
     """Return whether an ACL allows this. As in Kafka, Create on the cluster covers every topic."""
     if acls.allow(*required):
         return True

@@ -45,14 +45,14 @@ class Authorizer:
     ) -> bool | None:
         """Return the provider's decision, or None if it has none. Raises ConnectionFailed."""
         request = AccessRequest(
-            principal.role,
-            principal.groups,
-            _ACTIONS[need],
-            operation,
-            resource.tenant,
-            resource.namespace,
-            resource.topic,
-            resource.subscription,
+            role=principal.role,
+            groups=principal.groups,
+            action=_ACTIONS[need],
+            operation=operation,
+            tenant=resource.tenant,
+            namespace=resource.namespace,
+            topic=resource.topic,
+            subscription=resource.subscription,
         )
         cache, now_s = self._cache, self._clock.monotonic_s()
         while cache and (

@@ -6,7 +6,7 @@ Authorization providers and logs see the names, so a released name must not chan
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from broker.access.rules import (
@@ -32,7 +32,7 @@ from tenants.acl_index import (
 )
 
 
-def by_operation(*entries: Rules) -> Mapping[str, Rules]:
+def by_operation(entries: Iterable[Rules]) -> Mapping[str, Rules]:
     """Return the rules of each operation. Raises ValueError if one is declared twice."""
     declared: dict[str, Rules] = {}
     for rules in entries:
@@ -49,7 +49,7 @@ def check_declared(operation: str) -> None:
         raise ValueError(f"unknown operation {operation!r}; declare it in {__name__}")
 
 
-RULES: Final = by_operation(
+_ENTRIES: Final = (
     Rules(
         operations=["cluster.health"],
         need=Need.NOTHING,
@@ -565,3 +565,4 @@ RULES: Final = by_operation(
         deletes_policies=False,
     ),
 )
+RULES: Final = by_operation(_ENTRIES)

@@ -72,13 +72,13 @@ class Refusals:
         """Record a refusal. `question` is for a request that `resource` does not describe."""
         (tenant, name), client = principal.claimed, principal.client
         new = Refusal(
-            printable(principal.role),
-            principal.host,
-            operation,
-            printable(resource),
-            printable(error),
-            1,
-            self._clock.wall_ms(),
+            role=printable(principal.role),
+            host=principal.host,
+            operation=operation,
+            resource=printable(resource),
+            reason=printable(error),
+            count=1,
+            last_time_ms=self._clock.wall_ms(),
             protocol="" if client is None else client.protocol,
             tenant=printable(principal.tenant or tenant or resource.tenant),
             user=printable(principal.role or name),

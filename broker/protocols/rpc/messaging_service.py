@@ -135,17 +135,17 @@ async def _receive(request: GatewayRequest, given: pb.ReceiveRequest) -> pb.Rece
         )
     received = await request.receive(
         ReceiveOptions(
-            given.max_messages,
-            given.max_bytes,
-            given.wait_ms,
-            given.lease_ms,
-            _TYPES[given.type],
-            given.consumer_name,
-            _POSITIONS[given.initial_position],
-            given.filter,
-            given.tags,
-            given.max_deliveries,
-            given.dead_letter_topic,
+            max_messages=given.max_messages,
+            max_bytes=given.max_bytes,
+            wait_ms=given.wait_ms,
+            lease_ms=given.lease_ms,
+            consumer_type=_TYPES[given.type],
+            consumer_name=given.consumer_name,
+            initial_position=_POSITIONS[given.initial_position],
+            filter=given.filter,
+            tags=given.tags,
+            max_deliveries=given.max_deliveries,
+            dead_letter_topic=given.dead_letter_topic,
         )
     )
     response = pb.ReceiveResponse(end_of_topic=received.end_of_topic)

@@ -70,14 +70,14 @@ class ProducerStream:
         try:
             check_producer_properties(opening.properties)
             self._session = session = await self._broker.open_producer(
-                self._principal,
-                opening.topic,
-                opening.producer_name,
-                opening.producer_epoch,
-                self._reply,
-                self._end,
-                access_of(opening, self._waiting),
-                schema_of(opening.schema) if opening.HasField("schema") else None,
+                principal=self._principal,
+                topic=opening.topic,
+                producer_name=opening.producer_name,
+                producer_epoch=opening.producer_epoch,
+                reply=self._reply,
+                ended=self._end,
+                access=access_of(opening, self._waiting),
+                schema=schema_of(opening.schema) if opening.HasField("schema") else None,
             )
             self._traffic = self._principal.traffic(session.topic)
             session.on_held_up = self._held_up

@@ -71,13 +71,13 @@ class PullService:
     async def _receive(self, request: pb.ReceiveRequest, context: Context) -> bytes:
         opening = open_consumer_of(request.consumer, is_pull=True)
         pull = PullRequest(
-            1 if request.wait_only else request.max_messages,
-            request.max_bytes,
-            request.wait_ms / 1000,
-            request.lease_ms / 1000,
-            request.subscribe_only,
-            request.lease_id,
-            _group_filters_of(request) if opening.is_group_member else None,
+            max_messages=1 if request.wait_only else request.max_messages,
+            max_bytes=request.max_bytes,
+            wait_s=request.wait_ms / 1000,
+            lease_s=request.lease_ms / 1000,
+            subscribe_only=request.subscribe_only,
+            lease_id=request.lease_id,
+            group_filters=_group_filters_of(request) if opening.is_group_member else None,
         )
         caller = await principal_of(self._broker.access, context)
         async with self._connections.stream(context, caller) as principal:
@@ -140,21 +140,21 @@ def _settlement(request: pb.SettleRequest) -> Settlement:
             positions = positions_of(given.positions)
             negative.append(Failed(positions, given.delay_ms, given.reason, given.is_final))
     return Settlement(
-        request.subscription,
-        request.consumer_name,
-        positions_of(request.individual),
-        position_of(request.cumulative) if request.HasField("cumulative") else None,
-        negative,
-        unused,
-        positions_of(request.extend),
-        request.lease_ms / 1000,
-        request.close,
-        {
+        subscription=request.subscription,
+        consumer_name=request.consumer_name,
+        individual=positions_of(request.individual),
+        cumulative=position_of(request.cumulative) if request.HasField("cumulative") else None,
+        negative=negative,
+        unused=unused,
+        extend=positions_of(request.extend),
+        lease_s=request.lease_ms / 1000,
+        close=request.close,
+        append_times_ms={
             (one.ledger_id, one.entry_id): one.append_time_ms
             for one in (*request.individual, request.cumulative)
             if one.append_time_ms
         },
-        request.lease_id,
+        lease_id=request.lease_id,
     )
 
 

@@ -212,14 +212,14 @@ class BrokerService:
                     await self._broker.while_authenticated(
                         principal,
                         self.relay.run(
-                            owner,
-                            opening.topic,
-                            kind.method,
-                            first,
-                            frames,
-                            principal,
-                            context,
-                            traffic,
+                            owner=owner,
+                            topic=opening.topic,
+                            method=kind.method,
+                            first=first,
+                            frames=frames,
+                            principal=principal,
+                            context=context,
+                            traffic=traffic,
                         ),
                         topic.tenant,
                     )

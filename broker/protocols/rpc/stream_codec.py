@@ -69,13 +69,13 @@ def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
             f"this broker does not support access mode {opening.access_mode}"
         ) from error
     return Access(
-        mode,
-        opening.topic_epoch,
-        waiting,
-        opening.partitions,
-        layout_of(opening.layout) if opening.HasField("layout") else None,
-        opening.keeps_partition,
-        opening.topic_created_ms,
+        mode=mode,
+        topic_epoch=opening.topic_epoch,
+        waiting=waiting,
+        partitions=opening.partitions,
+        layout=layout_of(opening.layout) if opening.HasField("layout") else None,
+        keeps_partition=opening.keeps_partition,
+        topic_created_ms=opening.topic_created_ms,
     )
 
 
@@ -141,15 +141,15 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         ) from error
     start = dated_position_of(request.start) if request.HasField("start") else None
     return OpenConsumer(
-        request.topic,
-        request.subscription,
-        kind,
-        initial,
-        request.durable,
-        request.consumer_name,
-        start,
-        request.start_inclusive,
-        parse_filter(request.tags, request.filter),
+        topic=request.topic,
+        subscription=request.subscription,
+        kind=kind,
+        initial_position=initial,
+        durable=request.durable,
+        consumer_name=request.consumer_name,
+        start=start,
+        start_inclusive=request.start_inclusive,
+        filter=parse_filter(request.tags, request.filter),
         hold_failed_keys=hold,
         replicated=request.replicate_subscription,
         max_deliveries=request.max_deliveries,

@@ -81,13 +81,15 @@ class TransactionService:
                 owner, request.topic, "AcknowledgeInTransaction", frame, RELAY_SLACK_S, context
             )
         await self._broker.transactions.acknowledge(
-            principal,
-            request.transaction_id,
-            request.topic,
-            request.subscription,
-            [*map(dated_position_of, request.individual)],
-            dated_position_of(request.cumulative) if request.HasField("cumulative") else None,
-            request.consumer_name,
+            principal=principal,
+            transaction_id=request.transaction_id,
+            topic=request.topic,
+            subscription=request.subscription,
+            individual=[*map(dated_position_of, request.individual)],
+            cumulative=dated_position_of(request.cumulative)
+            if request.HasField("cumulative")
+            else None,
+            member=request.consumer_name,
         )
         return b""
 

@@ -111,13 +111,13 @@ class ClusterView:
                     if generation not in original.taken_over_by(now.own)
                 ]
         return Servers(
-            self._broker.directory.all(),
-            sorted({*running, *await self._bookies.known()}),
-            roster,
-            await self._broker.ledger_census.counts(roster, census_wait_s),
-            sum(claim is Claim.OPEN for claim in claims.values()),
-            (await self._broker.resolver.of_cluster()).ack_quorum,
-            older,
+            brokers=self._broker.directory.all(),
+            bookies=sorted({*running, *await self._bookies.known()}),
+            roster=roster,
+            ledgers=await self._broker.ledger_census.counts(roster, census_wait_s),
+            unclaimed_ledgers=sum(claim is Claim.OPEN for claim in claims.values()),
+            ack_quorum=(await self._broker.resolver.of_cluster()).ack_quorum,
+            older_objects=older,
         )
 
     async def ledger(self, ledger_id: int) -> LedgerMetadata | None:

@@ -56,6 +56,7 @@ class Diagnosis:
 
     def __init__(
         self,
+        *,
         broker: Broker,
         routing: Routing,
         topics: RoutedTopics,

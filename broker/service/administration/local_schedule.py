@@ -56,11 +56,11 @@ def _place(topic: str, scheduled_id: ScheduledId) -> SchedulePlace:
 def _shown(one: Waiting, partition: int) -> ScheduledMessage:
     place = one.place
     return ScheduledMessage(
-        ScheduledId(partition, place.ledger_id, place.entry_id, place.batch_index),
-        one.deliver_at_ms,
-        one.producer_name,
-        one.sequence_id,
-        one.publish_time_ms,
-        one.size_bytes,
-        one.key,
+        scheduled_id=ScheduledId(partition, place.ledger_id, place.entry_id, place.batch_index),
+        deliver_at_ms=one.deliver_at_ms,
+        producer_name=one.producer_name,
+        sequence_id=one.sequence_id,
+        publish_timestamp=one.publish_time_ms,
+        data_bytes=one.size_bytes,
+        key=one.key,
     )

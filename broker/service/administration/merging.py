@@ -72,14 +72,14 @@ def _sum_of_offloads(partitions: Sequence[TopicStats]) -> OffloadStats | None:
         return None
     parts = [x.offload or OffloadStats(bookies_only_bytes=x.storage_bytes) for x in partitions]
     return OffloadStats(
-        min((one.status for one in parts), key=_STATUSES.index),
-        next((one.last_error for one in parts if one.last_error), ""),
-        sum(one.bookies_only_bytes for one in parts),
-        sum(one.both_tiers_bytes for one in parts),
-        sum(one.store_only_bytes for one in parts),
-        sum(one.due_bytes for one in parts),
-        any(one.requested for one in parts),
-        next((one.read_error for one in parts if one.read_error), ""),
+        status=min((one.status for one in parts), key=_STATUSES.index),
+        last_error=next((one.last_error for one in parts if one.last_error), ""),
+        bookies_only_bytes=sum(one.bookies_only_bytes for one in parts),
+        both_tiers_bytes=sum(one.both_tiers_bytes for one in parts),
+        store_only_bytes=sum(one.store_only_bytes for one in parts),
+        due_bytes=sum(one.due_bytes for one in parts),
+        requested=any(one.requested for one in parts),
+        read_error=next((one.read_error for one in parts if one.read_error), ""),
     )
 
 

@@ -19,7 +19,7 @@ from metadata.operations import OperationKind, Targets
 from metadata.subscriptions import SubscriptionSettings
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Proposal:
     """A request that asks one partition whether it can apply an operation, such as a seek.
 

@@ -114,13 +114,13 @@ class PartitionedOperations:
         assert proposal.kind is not None
         broker = self._broker
         operation = Operation(
-            f"{broker.random.getrandbits(64):016x}",
-            proposal.kind,
-            topic.name,
-            topic.created_ms,
-            proposal.subscription,
-            broker.settings.broker_id,
-            broker.incarnation,
+            id=f"{broker.random.getrandbits(64):016x}",
+            kind=proposal.kind,
+            topic=topic.name,
+            topic_created_ms=topic.created_ms,
+            subscription=proposal.subscription,
+            broker_id=broker.settings.broker_id,
+            incarnation=broker.incarnation,
         )
         async with self._locks.setdefault(operation.key, asyncio.Lock()):
             try:

@@ -93,7 +93,7 @@ class Resizing:
             first_removed = partitions if partitions < layout.partitions else None
             return await self._plan(record, wanted, partitions, first_removed)
 
-        await self._operations.run(record, Proposal(OperationKind.RESIZE), plan)
+        await self._operations.run(record, Proposal(kind=OperationKind.RESIZE), plan)
 
     async def follow_peer(self, topic: str, peer: Layout, readable_partitions: int) -> None:
         """Start a layout epoch, unless the topic's layout covers a peer's already (Z4)."""
@@ -121,7 +121,7 @@ class Resizing:
 
         # A terminated topic cannot be resized, and gets no message whose order would depend on it.
         if not is_done(record) and not await self._is_terminated(record):
-            await self._operations.run(record, Proposal(OperationKind.RESIZE), plan)
+            await self._operations.run(record, Proposal(kind=OperationKind.RESIZE), plan)
 
     async def _is_terminated(self, record: PartitionedTopicRecord) -> bool:
         name = TopicName.parse(record.name)
@@ -169,7 +169,7 @@ class Resizing:
         check_partitions_keep_order(name, await self._broker.resolver.resolve(name), readable)
         async with self._catalog.within_topic_limit(name, readable):
             await self._operations.prepare(
-                record, Proposal(OperationKind.RESIZE, "", first_removed)
+                record, Proposal(kind=OperationKind.RESIZE, subscription="", amount=first_removed)
             )
         await self._subscribing.before_growth(record)
         return Plan([Prepared()] * readable, layout=layout)
@@ -232,7 +232,7 @@ class Resizing:
             TopicName.parse(topic).with_partition(record.partitions - 1)
         )
         if isinstance(last, TopicRecord) and _may_be_empty(last):
-            await self._operations.run(record, Proposal(OperationKind.REMOVE_PARTITIONS), plan)
+            await self._operations.run(record, Proposal(kind=OperationKind.REMOVE_PARTITIONS), plan)
 
     async def _finish_removal(self, topic: PartitionedTopicRecord, operation: Operation) -> None:
         layout, name = operation.layout, TopicName.parse(topic.name)

@@ -144,7 +144,7 @@ class RoutedTopics:
         Return the id of the last message in each non-empty partition.
         """
         if (whole := await self._operations.topic(topic)) is not None:
-            await self._operations.run(whole, Proposal(OperationKind.TERMINATE))
+            await self._operations.run(whole, Proposal(kind=OperationKind.TERMINATE))
             return await RoutedMessages(self._routing).last_ids(topic)
         if len(await self._routing.names(topic)) > 1:
             stats = await self._stats_of_owners(topic)
@@ -160,7 +160,7 @@ class RoutedTopics:
     async def truncate(self, topic: str) -> int:
         """Delete all current messages, and return their number."""
         if (whole := await self._operations.topic(topic)) is not None:
-            return await self._operations.run(whole, Proposal(OperationKind.TRUNCATE))
+            return await self._operations.run(whole, Proposal(kind=OperationKind.TRUNCATE))
         return sum(
             await self._routing.at_used_partitions(
                 topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0

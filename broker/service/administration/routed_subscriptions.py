@@ -66,7 +66,9 @@ class RoutedSubscriptions:
             await self._operations.run(
                 whole,
                 Proposal(
-                    OperationKind.UNSUBSCRIBE, _name(subscription, member), None if force else 0
+                    kind=OperationKind.UNSUBSCRIBE,
+                    subscription=_name(subscription, member),
+                    amount=None if force else 0,
                 ),
             )
             return
@@ -88,11 +90,11 @@ class RoutedSubscriptions:
             await self._operations.run(
                 whole,
                 Proposal(
-                    OperationKind.SEEK,
-                    _name(subscription, member),
-                    None,
-                    place.initial,
-                    place.time_ms,
+                    kind=OperationKind.SEEK,
+                    subscription=_name(subscription, member),
+                    amount=None,
+                    initial=place.initial,
+                    time_ms=place.time_ms,
                 ),
             )
             return
@@ -104,7 +106,12 @@ class RoutedSubscriptions:
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
-                whole, Proposal(OperationKind.SKIP, _name(subscription, member), max(messages, 0))
+                whole,
+                Proposal(
+                    kind=OperationKind.SKIP,
+                    subscription=_name(subscription, member),
+                    amount=max(messages, 0),
+                ),
             )
         return sum(
             await self._routing.at_subscribed_partitions(
@@ -123,7 +130,7 @@ class RoutedSubscriptions:
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
-                whole, Proposal(OperationKind.SKIP, _name(subscription, member))
+                whole, Proposal(kind=OperationKind.SKIP, subscription=_name(subscription, member))
             )
         return sum(
             await self._routing.at_subscribed_partitions(
@@ -139,7 +146,12 @@ class RoutedSubscriptions:
     ) -> int:
         if older_than_ms >= 0 and (whole := await self._operations.topic(topic)):
             return await self._operations.run(
-                whole, Proposal(OperationKind.EXPIRE, _name(subscription, member), older_than_ms)
+                whole,
+                Proposal(
+                    kind=OperationKind.EXPIRE,
+                    subscription=_name(subscription, member),
+                    amount=older_than_ms,
+                ),
             )
         return sum(
             await self._routing.at_subscribed_partitions(

@@ -149,13 +149,13 @@ class SchemaAdministration:
     async def _row(self, subject: Subject) -> SchemaSubject:
         current = (await SchemaRepository(self._store).read(subject)).current
         return SchemaSubject(
-            f"{subject.tenant}/{subject.namespace}",
-            subject.name,
-            resource_of(subject).topic,
-            current[-1].schema.type if current else "",
-            len(current),
-            current[-1].created_ms if current else 0,
-            (await self.compatibility(subject))[0],
+            namespace=f"{subject.tenant}/{subject.namespace}",
+            name=subject.name,
+            topic=resource_of(subject).topic,
+            type=current[-1].schema.type if current else "",
+            versions=len(current),
+            changed_ms=current[-1].created_ms if current else 0,
+            compatibility=(await self.compatibility(subject))[0],
         )
 
     async def compatibility(self, subject: Subject) -> tuple[str, str]:

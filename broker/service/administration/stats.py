@@ -67,13 +67,13 @@ async def topic_stats(
         pending_publish_bytes=topic.publishing.pending_bytes,
         ledgers=tuple(
             LedgerStats(
-                info.ledger_id,
-                log.entries_of(info),
-                log.bytes_of(info),
-                not info.closed_ms,
-                info.closed_ms,
-                info.offload is not None,
-                not info.on_bookies,
+                ledger_id=info.ledger_id,
+                entries=log.entries_of(info),
+                size_bytes=log.bytes_of(info),
+                open=not info.closed_ms,
+                closed_ms=info.closed_ms,
+                offloaded=info.offload is not None,
+                store_only=not info.on_bookies,
             )
             for info in record.ledgers
         ),
@@ -152,14 +152,14 @@ def _unloaded_offload(state: UnloadedState) -> OffloadStats | None:
 def _quota(topic: Topic) -> QuotaStats:
     status = topic.quota.status()
     return QuotaStats(
-        status.size_bytes,
-        status.limit_bytes,
-        status.oldest_ms,
-        status.limit_age_ms,
-        status.policy.value,
-        status.slowest_subscription,
-        status.problem or "",
-        status.evicted_messages,
+        backlog_bytes=status.size_bytes,
+        limit_bytes=status.limit_bytes,
+        oldest_ms=status.oldest_ms,
+        limit_age_ms=status.limit_age_ms,
+        policy=status.policy.value,
+        slowest_subscription=status.slowest_subscription,
+        problem=status.problem or "",
+        evicted_messages=status.evicted_messages,
     )
 
 
@@ -177,13 +177,13 @@ async def _stored_messages(topic: Topic) -> int:
 def _producers(topic: Topic) -> tuple[ProducerStats, ...]:
     return tuple(
         ProducerStats(
-            session.producer_name,
-            session.producer_epoch,
-            session.grant.mode.name.lower(),
-            session.outstanding,
-            session.source.last_stored,
-            session.protocol,
-            session.client,
+            name=session.producer_name,
+            epoch=session.producer_epoch,
+            access_mode=session.grant.mode.name.lower(),
+            pending_batches=session.outstanding,
+            last_sequence_id=session.source.last_stored,
+            protocol=session.protocol,
+            client=session.client,
         )
         for session in topic.publishing.producers.values()
     )
@@ -297,14 +297,14 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         outgoing=subscription.dispatcher.traffic.read(now_s),
         consumers=tuple(
             ConsumerStats(
-                one.name,
-                one.consumer_id,
-                one.permits,
-                one.delivered_messages,
-                one.unacknowledged_messages,
-                one.active,
-                one.protocol,
-                one.client,
+                name=one.name,
+                consumer_id=one.consumer_id,
+                permits=one.permits,
+                delivered_messages=one.delivered_messages,
+                unacknowledged_messages=one.unacknowledged_messages,
+                active=one.active,
+                protocol=one.protocol,
+                client=one.client,
             )
             for one in now.consumers
         ),
@@ -342,18 +342,18 @@ def space_value(found: space_report.SpaceReport, topic: Topic) -> SpaceReport:
         found.size_bytes,
         tuple(
             LedgerSpace(
-                one.ledger_id,
-                one.use.name.lower(),
-                one.entries,
-                one.size_bytes,
-                one.last_append_ms,
-                tuple(
+                ledger_id=one.ledger_id,
+                use=one.use.name.lower(),
+                entries=one.entries,
+                size_bytes=one.size_bytes,
+                last_append_ms=one.last_append_ms,
+                held_by=tuple(
                     Holder(held.reason.name.lower(), held.text, held.subscription, held.until_ms)
                     for held in one.held_by
                 ),
-                info is not None,
-                info is not None and not info.on_bookies,
-                reasons.get(one.ledger_id),
+                offloaded=info is not None,
+                store_only=info is not None and not info.on_bookies,
+                on_bookies_because=reasons.get(one.ledger_id),
             )
             for one in found.ledgers
             for is_log in [one.use is space_report.LedgerUse.MESSAGES]

@@ -40,14 +40,14 @@ def message_of(
     message_id = MessageId(topic.partition, entry.ledger_id, entry.entry_id, index)
     place = view.origin(index).scheduled
     return _decoded(
-        view,
-        index,
-        topic,
-        message_id,
-        place,
-        max_data_bytes,
-        entry.append_time_ms,
-        redelivery_count,
+        view=view,
+        index=index,
+        topic=topic,
+        message_id=message_id,
+        place=place,
+        max_data_bytes=max_data_bytes,
+        append_time_ms=entry.append_time_ms,
+        redelivery_count=redelivery_count,
     )
 
 

@@ -49,14 +49,14 @@ class Subscribing:
         `agreed_settings`.
         """
         proposal = Proposal(
-            OperationKind.SUBSCRIBE,
-            request.subscription,
-            None,
-            start_of(request, topic.created_ms),
-            request.start_time_ms,
-            request.kind,
-            settings_of(request, topic.name),
-            request.joining,
+            kind=OperationKind.SUBSCRIBE,
+            subscription=request.subscription,
+            amount=None,
+            initial=start_of(request, topic.created_ms),
+            time_ms=request.start_time_ms,
+            type=request.kind,
+            settings=settings_of(request, topic.name),
+            joining=request.joining,
         )
         return await self._operations.run(
             topic, proposal, partial(self._plan_joining, request, is_done)
@@ -77,7 +77,10 @@ class Subscribing:
         name = member_name(subscription, member) if member else subscription
         try:
             await self._operations.run(
-                whole, Proposal(OperationKind.UNSUBSCRIBE, _require_name(name), 1)
+                whole,
+                Proposal(
+                    kind=OperationKind.UNSUBSCRIBE, subscription=_require_name(name), amount=1
+                ),
             )
         except ResourceInUse:
             raise ConsumerBusy(f"other consumers use subscription {subscription!r}") from None
@@ -89,7 +92,13 @@ class Subscribing:
         name = _require_name(check_name("a subscription name", name))
         await self._operations.run(
             topic,
-            Proposal(OperationKind.SUBSCRIBE, name, None, initial, time_ms),
+            Proposal(
+                kind=OperationKind.SUBSCRIBE,
+                subscription=name,
+                amount=None,
+                initial=initial,
+                time_ms=time_ms,
+            ),
             self._plan_creating,
         )
 
@@ -116,7 +125,9 @@ class Subscribing:
             is_missing = not all(one.name in own for own in names)
             if stored is None or is_missing or _is_outdated(stored, one):
                 await self._operations.run(
-                    topic, Proposal(OperationKind.SUBSCRIBE, one.name), self._plan_storing
+                    topic,
+                    Proposal(kind=OperationKind.SUBSCRIBE, subscription=one.name),
+                    self._plan_storing,
                 )
 
     async def _plan_joining(

@@ -48,7 +48,7 @@ def test_every_call_and_route_has_a_rule() -> None:
 
 def test_an_operation_cannot_be_declared_twice() -> None:
     with pytest.raises(ValueError, match=f"'{PRODUCE}' is declared twice"):
-        by_operation(RULES[PRODUCE], replace(RULES[CONSUME], operations=[CONSUME, PRODUCE]))
+        by_operation([RULES[PRODUCE], replace(RULES[CONSUME], operations=[CONSUME, PRODUCE])])
 
 
 def test_a_route_cannot_name_an_unknown_operation() -> None:

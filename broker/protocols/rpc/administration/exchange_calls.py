@@ -71,13 +71,13 @@ class ExchangeCalls:
         self, request: pb.PublishToExchangeRequest, reply: pb.NamesReply
     ) -> None:
         found = await self._exchanges.publish(
-            request.namespace,
-            request.exchange,
-            request.routing_key,
-            request.payload,
-            table_of(request.headers),
-            request.priority,
-            request.ttl_ms,
+            namespace=request.namespace,
+            exchange=request.exchange,
+            key=request.routing_key,
+            payload=request.payload,
+            headers=table_of(request.headers),
+            priority=request.priority,
+            ttl_ms=request.ttl_ms,
         )
         reply.names.extend(found)
 

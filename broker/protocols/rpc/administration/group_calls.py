@@ -51,15 +51,17 @@ class GroupCalls:
     ) -> None:
         offsets = [
             MirroredOffset(
-                one.topic,
-                one.topic_created_ms,
-                one.group,
-                max(one.offset, -1),
-                max(one.time_ms, 0),
-                max(one.reset_ms, 0),
-                one.is_translated,
-                one.replaces if one.HasField("replaces") else None,
-                one.restored_metadata if one.HasField("restored_metadata") else None,
+                topic=one.topic,
+                topic_created_ms=one.topic_created_ms,
+                group=one.group,
+                offset=max(one.offset, -1),
+                time_ms=max(one.time_ms, 0),
+                reset_ms=max(one.reset_ms, 0),
+                is_translated=one.is_translated,
+                replaces=one.replaces if one.HasField("replaces") else None,
+                restored_metadata=one.restored_metadata
+                if one.HasField("restored_metadata")
+                else None,
             )
             for one in request.offsets
         ]

@@ -60,11 +60,11 @@ class RemoteHalfMessages:
 
 def _half_message(one: pb.HalfMessage) -> HalfMessage:
     return HalfMessage(
-        ScheduledId.parse(one.scheduled_id),
-        one.payload,
-        one.key if one.HasField("key") else None,
-        dict(one.properties),
-        one.tag if one.HasField("tag") else None,
-        one.publish_time_ms,
-        one.event_time_ms,
+        scheduled_id=ScheduledId.parse(one.scheduled_id),
+        payload=one.payload,
+        key=one.key if one.HasField("key") else None,
+        properties=dict(one.properties),
+        tag=one.tag if one.HasField("tag") else None,
+        publish_time_ms=one.publish_time_ms,
+        event_time_ms=one.event_time_ms,
     )

@@ -188,13 +188,13 @@ class RemoteInspection:
         reply = await invoke(self._transport, "GetBrokerHistory", request, pb.BrokerHistoryReply)
         return [
             BrokerSample(
-                one.time_ms,
-                one.incoming_per_second,
-                one.outgoing_per_second,
-                one.backlog_messages,
-                one.storage_bytes,
-                one.topics,
-                tuple(one.publish_latencies),
+                time_ms=one.time_ms,
+                incoming_per_second=one.incoming_per_second,
+                outgoing_per_second=one.outgoing_per_second,
+                backlog_messages=one.backlog_messages,
+                storage_bytes=one.storage_bytes,
+                topics=one.topics,
+                publish_latencies=tuple(one.publish_latencies),
             )
             for one in reply.samples
         ]

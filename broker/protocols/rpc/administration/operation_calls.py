@@ -27,14 +27,14 @@ class OperationCalls:
     ) -> None:
         try:
             proposal = Proposal(
-                OperationKind(request.kind) if request.kind else None,
-                request.subscription,
-                request.amount if request.HasField("amount") else None,
-                InitialPosition(request.initial_position),
-                request.time_ms,
-                SubscriptionKind(request.type),
-                _settings_of(request.settings) if request.HasField("settings") else None,
-                Joining(request.joining),
+                kind=OperationKind(request.kind) if request.kind else None,
+                subscription=request.subscription,
+                amount=request.amount if request.HasField("amount") else None,
+                initial=InitialPosition(request.initial_position),
+                time_ms=request.time_ms,
+                type=SubscriptionKind(request.type),
+                settings=_settings_of(request.settings) if request.HasField("settings") else None,
+                joining=Joining(request.joining),
             )
         except ValueError as error:
             raise NotSupported(f"this broker does not support the operation: {error}") from error

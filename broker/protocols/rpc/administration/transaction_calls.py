@@ -39,13 +39,13 @@ class TransactionCalls:
             raise InvalidArgument(f"unknown action {request.action!r:.100} for a transaction")
         one = request.transaction
         info = TransactionInfo(
-            one.transaction_id,
-            one.coordinator,
-            one.role,
-            one.timeout_ms,
-            one.begun_ms,
-            one.transactional_id,
-            ProducerEpoch(one.producer_id, one.producer_epoch),
+            transaction_id=one.transaction_id,
+            coordinator=one.coordinator,
+            role=one.role,
+            timeout_ms=one.timeout_ms,
+            begun_ms=one.begun_ms,
+            transactional_id=one.transactional_id,
+            producer=ProducerEpoch(one.producer_id, one.producer_epoch),
         )
         step = Step(Action(request.action), info, [*request.participants], _uses(request.uses))
         results = await self._router.receive(step, request.topics)

@@ -91,7 +91,15 @@ class AccessAdministration:
         host: str = "",
     ) -> AccessExplanation:
         """Say whether a user may do something. `tenant` must be that of the question."""
-        return await explain(self._broker, self.roles, tenant, user, question, groups, host)
+        return await explain(
+            broker=self._broker,
+            roles=self.roles,
+            tenant=tenant,
+            user=user,
+            question=question,
+            groups=groups,
+            host=host,
+        )
 
     async def _change(self, token_id: str, expires_ms: int | None) -> None:
         token_id = token_id.strip().lower()

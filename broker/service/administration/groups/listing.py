@@ -190,7 +190,17 @@ async def _joined(
                 lag = sum(backlogs.get((namespace, x), none)[row.name] for x in row.topics)
             else:
                 lag = lags.get(namespace, none)[row.name]
-            rows.append(_Listed(namespace, row.name, row.type, row.state, row.members, lag, row))
+            rows.append(
+                _Listed(
+                    namespace=namespace,
+                    name=row.name,
+                    type=row.type,
+                    state=row.state,
+                    members=row.members,
+                    lag=lag,
+                    row=row,
+                )
+            )
     return rows
 
 

@@ -300,18 +300,18 @@ class RoutedGroups:
             for member in sorted(view.members, key=lambda one: (one.client_id, one.member_id))
         )
         return GroupDetails(
-            f"{where.tenant}/{where.namespace}",
-            group.name,
-            view.type,
-            view.state,
-            view.assignor,
-            self._broker.settings.broker_id,
-            sum(one.lag or 0 for one in partitions),
-            max((one.committed_ms for one in partitions), default=0),
-            tuple(members),
-            tuple(partitions),
-            tuple(sorted(wanted - topics.keys())),
-            group.coordinator.activity.rebalances(group.name),
+            namespace=f"{where.tenant}/{where.namespace}",
+            name=group.name,
+            type=view.type,
+            state=view.state,
+            assignor=view.assignor,
+            coordinator=self._broker.settings.broker_id,
+            lag=sum(one.lag or 0 for one in partitions),
+            committed_ms=max((one.committed_ms for one in partitions), default=0),
+            members=tuple(members),
+            partitions=tuple(partitions),
+            missing_topics=tuple(sorted(wanted - topics.keys())),
+            rebalances=group.coordinator.activity.rebalances(group.name),
         )
 
     async def _check_reset(self, group: _Group, topics: Iterable[str]) -> None:
@@ -339,17 +339,19 @@ class RoutedGroups:
         commits = await self._commits(group, topics)
         targets = {key: target for key in commits if target.partition in (None, key[1])}
         needs_offset = target.to == SHIFT or group.record is not None
+        places = _all(await self._places(group, topics, commits, targets))
         changes = tuple(
             OffsetChange(
-                *key,
-                topics[key[0]].created_ms,
-                place.offset,
-                place.new_offset,
-                max((place.lag or 0) - place.new_lag, 0),
-                max(place.new_lag - (place.lag or 0), 0),
-                place.new_lag,
+                topic=name,
+                partition=partition,
+                topic_created_ms=topics[name].created_ms,
+                old_offset=place.offset,
+                new_offset=place.new_offset,
+                skipped_messages=max((place.lag or 0) - place.new_lag, 0),
+                repeated_messages=max(place.new_lag - (place.lag or 0), 0),
+                lag=place.new_lag,
             )
-            for key, place in _all(await self._places(group, topics, commits, targets)).items()
+            for (name, partition), place in places.items()
             if place.offset is not None or not needs_offset
         )
         if not changes:

@@ -121,17 +121,17 @@ class LocalQueues:
         lost_key = None if topology is None else _lost_key(queue, topology)
         returns, redelivered_ms = queue.last_redelivery
         return QueueSymptoms(
-            queue.namespace,
-            declared,
-            queue.host.name,
-            queue.length.messages,
-            queue.subscription.dispatcher.in_flight.messages,
-            len(queue.subscription.consumers),
-            _stalled_s(queue),
-            queue.is_delaying,
-            queue.length.is_full(declared.rules),
-            queue.length.overflowed_messages,
-            letters.problem or "",
+            namespace=queue.namespace,
+            queue=declared,
+            topic=queue.host.name,
+            ready=queue.length.messages,
+            unacknowledged=queue.subscription.dispatcher.in_flight.messages,
+            consumers=len(queue.subscription.consumers),
+            stalled_s=_stalled_s(queue),
+            is_delaying=queue.is_delaying,
+            is_full=queue.length.is_full(declared.rules),
+            overflowed_messages=queue.length.overflowed_messages,
+            dead_letter_problem=letters.problem or "",
             lacks_exchange=topology is not None and exchange not in topology.exchanges,
             lost_dead_letters=0 if lost_key is None else letters.lost_messages,
             lost_key=lost_key or "",
@@ -161,13 +161,13 @@ def _may_have_problem(queue: OwnedQueue) -> bool:
 def _figures_of(topic: Topic, queue: OwnedQueue) -> QueueFigures:
     dispatcher, now_s = queue.subscription.dispatcher, queue.clock.monotonic_s()
     return QueueFigures(
-        topic.name,
-        True,
-        queue.length.messages,
-        dispatcher.in_flight.messages,
-        queue.consumers,
-        topic.publishing.traffic.rates(now_s, WINDOW_S)[0],
-        dispatcher.traffic.rates(now_s, WINDOW_S)[0],
+        topic=topic.name,
+        loaded=True,
+        ready=queue.length.messages,
+        unacknowledged=dispatcher.in_flight.messages,
+        consumers=queue.consumers,
+        incoming_per_second=topic.publishing.traffic.rates(now_s, WINDOW_S)[0],
+        outgoing_per_second=dispatcher.traffic.rates(now_s, WINDOW_S)[0],
     )
 
 

@@ -61,14 +61,14 @@ class QueueView:
         if not await self._routing.access.allows(principal, "connections.list", tenant):
             attached = tuple(replace(one, connection="") for one in attached)
         return QueueStats(
-            queue_info(namespace, queue),
-            usage.ready,
-            usage.consumers,
-            counts.dead_letter_problem,
-            usage.unacknowledged,
-            usage.incoming.messages_per_second,
-            usage.outgoing.messages_per_second,
-            attached,
+            queue=queue_info(namespace, queue),
+            messages=usage.ready,
+            consumers=usage.consumers,
+            dead_letter_problem=counts.dead_letter_problem,
+            unacknowledged=usage.unacknowledged,
+            incoming_per_second=usage.incoming.messages_per_second,
+            outgoing_per_second=usage.outgoing.messages_per_second,
+            attached=attached,
         )
 
     async def _usage(self, namespace: str, queue: Queue, counts: QueueCounts) -> QueueUsage:

@@ -204,17 +204,17 @@ async def _row_of(
         return None
     topics = [*dict.fromkeys(one.topic for one in used if not one.stores_groups)]
     return OpenTransaction(
-        own_id,
-        ranked[0].namespace,
-        "kafka" if info.transactional_id else "pulsar" if is_pulsars else "grpc",
-        _STATES[transaction.status],
-        info.transactional_id,
-        info.role if any(one.shows_users for one in ranked) else "",
-        info.begun_ms,
-        info.timeout_ms,
-        tuple(topics[:SHOWN_TOPICS]),
-        len(topics),
-        any(one.stores_groups for one in used),
+        id=own_id,
+        namespace=ranked[0].namespace,
+        protocol="kafka" if info.transactional_id else "pulsar" if is_pulsars else "grpc",
+        state=_STATES[transaction.status],
+        transactional_id=info.transactional_id,
+        user=info.role if any(one.shows_users for one in ranked) else "",
+        begun_ms=info.begun_ms,
+        timeout_ms=info.timeout_ms,
+        topics=tuple(topics[:SHOWN_TOPICS]),
+        topic_count=len(topics),
+        commits_offsets=any(one.stores_groups for one in used),
     )
 
 
