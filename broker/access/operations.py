@@ -44,7 +44,7 @@ def by_operation(entries: Iterable[Rules]) -> Mapping[str, Rules]:
 
 
 def check_declared(operation: str) -> None:
-    """Raise ValueError for an unknown name, so that a broker with a misspelled one cannot start."""
+    """Raise ValueError if a route or a gRPC method names an unknown operation."""
     if operation not in RULES:
         raise ValueError(f"unknown operation {operation!r}; declare it in {__name__}")
 
