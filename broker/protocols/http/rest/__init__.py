@@ -10,6 +10,7 @@ Modules, in reading order:
 - `api`: adds the API to the HTTP server, and loads it on first use
 - `serving`: matches, parses and runs a request
 - `path_parts`, `fields`, `models`: validate paths, queries and bodies
+- `results`: encodes and describes the SDK's dataclasses, which handlers can return
 - `refusals`, `unsupported`: convert errors to responses
 - `clusters`, `tenants`, `topics`, `subscriptions`, `backlogs`, `schedule`, `dead_letters`,
   `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,

@@ -6,9 +6,11 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, RouteTable
-from magnetar.admin.access_values import AccessQuestion
+from magnetar.admin.access_values import AccessExplanation, AccessQuestion
+from magnetar.admin.role_values import RoleList, RoleSummary
+from magnetar.admin.values import Refusal
 from magnetar.errors import ResourceNotFound
 
 ROUTES: Final = RouteTable()
@@ -23,8 +25,11 @@ class TokenExpiry(Model):
     expires_ms: Count = 0
 
 
-class Question(Model):
-    """What a user wants to do. `action` is one of those of `magnetar admin access explain`."""
+class UserQuestion(Model):
+    """What a user wants to do. `action` is one of those of `magnetar admin access explain`.
+
+    `memberOf` has the groups of the user's token, separated by commas.
+    """
 
     action: str
     name: str
@@ -32,55 +37,15 @@ class Question(Model):
     subscription: str = ""
     group: str = ""
     client_id: str = ""
-
-
-class UserQuestion(Question):
-    """A question about a user. `memberOf` has the groups of its token, separated by commas."""
-
     user: str
     member_of: str = ""
     host: str = ""
-
-
-class AccessCheck(Model):
-    """One check, with the rule that decides or the commands that grant what is missing."""
-
-    request: str
-    allowed: bool
-    reason: str
-    commands: list[str]
-
-
-class AccessExplanation(Model):
-    """Whether a user may do something. `mode` is the brokers' --access-control."""
-
-    role: str
-    allowed: bool
-    mode: str
-    checks: list[AccessCheck]
 
 
 class NamedUser(Model):
     """A role, or [TENANT/]NAME of a stored user."""
 
     user: str
-
-
-class RoleSummary(Model):
-    """A stored user, or a role that permissions name."""
-
-    role: str
-    stored: bool
-    superuser: bool
-    groups: list[str]
-    permissions: int
-
-
-class RolePage(Model):
-    """One page of roles."""
-
-    roles: list[RoleSummary]
-    page: PageInfo
 
 
 class HeldPermission(Model):
@@ -97,26 +62,6 @@ class RoleAccess(Model):
 
     summary: RoleSummary
     permissions: list[HeldPermission]
-
-
-class RefusedClient(Model):
-    """A client that was refused. Its role is empty if it had no valid credentials."""
-
-    role: str
-    host: str
-    operation: str
-    resource: str
-    reason: str
-    count: int
-    last_time_ms: int
-    broker_id: str
-    protocol: str
-    tenant: str
-    user: str
-    cause: str
-    command: str
-    question: Question | None
-    enforced: bool
 
 
 @ROUTES.add("GET", f"{ACCESS}/revoked", "access.list")
@@ -142,17 +87,16 @@ async def _restore(call: Call) -> None:
 
 
 @ROUTES.add("GET", "{scope}/refused", "access.refusals", scopes=SCOPES)
-async def _refused(call: Call) -> list[RefusedClient]:
+async def _refused(call: Call) -> list[Refusal]:
     """List the clients that were refused in {scope}, or would be refused in enforce mode."""
-    found = await call.administration.access.refusals(call.path.get("tenant", ""))
-    return [RefusedClient(**asdict(one)) for one in found]
+    return list(await call.administration.access.refusals(call.path.get("tenant", "")))
 
 
 @ROUTES.add("GET", "{scope}/roles", "permissions.list", scopes=SCOPES, query=PageQuery)
-async def _roles(call: Call) -> RolePage:
+async def _roles(call: Call) -> RoleList:
     """List the stored users and the roles with permissions in {scope}."""
     roles = call.administration.access.roles
-    return RolePage(**asdict(await roles.list(call.path.get("tenant", ""), call.query.request())))
+    return await roles.list(call.path.get("tenant", ""), call.query.request())
 
 
 @ROUTES.add("GET", "{scope}/permissions", "permissions.list", scopes=SCOPES, query=NamedUser)
@@ -163,16 +107,22 @@ async def _permissions(call: Call) -> RoleAccess:
         HeldPermission(place=x.place, holder=x.holder, direct=x.direct, description=str(x))
         for x in found.permissions
     ]
-    return RoleAccess(summary=RoleSummary(**asdict(found.summary)), permissions=held)
+    return RoleAccess.model_validate({"summary": asdict(found.summary), "permissions": held})
 
 
 @ROUTES.add("GET", f"{TENANT_ACCESS}/explanation", "permissions.list", query=UserQuestion)
 async def _explain(call: Call) -> AccessExplanation:
     """Say why a user may or may not do something in a tenant."""
     query = call.query
-    question = AccessQuestion(**{name: getattr(query, name) for name in Question.model_fields})
+    question = AccessQuestion(
+        action=query.action,
+        name=query.name,
+        namespace=query.namespace,
+        subscription=query.subscription,
+        group=query.group,
+        client_id=query.client_id,
+    )
     groups = [one for one in query.member_of.split(",") if one]
-    found = await call.administration.access.explain(
+    return await call.administration.access.explain(
         call.path["tenant"], query.user, question, groups, query.host
     )
-    return AccessExplanation(**asdict(found))

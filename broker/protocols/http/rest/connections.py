@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery
+from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.clients.connections import ConnectionFilter
+from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
 
 ROUTES: Final = RouteTable()
 SCOPES: Final = {"a tenant": "/admin/v2/tenants/{tenant}", "the cluster": "/admin/v2"}
@@ -30,65 +30,21 @@ class ConnectedUser(Model):
     user: str
 
 
-class ClientConnection(Model):
-    """A client's connection to one broker. `In` is what it has published."""
-
-    id: str
-    broker_id: str
-    protocol: str
-    user: str
-    tenants: list[str]
-    address: str
-    tls: bool
-    client_name: str
-    client_version: str
-    client_id: str
-    connected_since_ms: int
-    publishes_to: list[str]
-    consumes_from: list[str]
-    messages_in: int
-    bytes_in: int
-    messages_out: int
-    bytes_out: int
-    namespace: str
-    messages_in_per_second: float
-    bytes_in_per_second: float
-    messages_out_per_second: float
-    bytes_out_per_second: float
-
-
-class ConnectionPage(Model):
-    """One page of connections."""
-
-    connections: list[ClientConnection]
-    page: PageInfo
-    next_after: str
-
-
-class ClosedCount(Model):
-    """The number of closed connections, and the reason for each broker that did not confirm."""
-
-    closed: int
-    unanswered: dict[str, str]
-
-
 @ROUTES.add("GET", "{scope}/connections", "connections.list", scopes=SCOPES, query=ConnectionQuery)
-async def _list(call: Call) -> ConnectionPage:
+async def _list(call: Call) -> ConnectionList:
     """List the connections to {scope}."""
     query = call.query
     wanted = ConnectionFilter(
         call.path.get("tenant", ""), query.user, query.protocol, query.topic, query.published_topic
     )
-    found = await call.administration.connections.list(wanted, query.request(), query.after)
-    return ConnectionPage(**asdict(found))
+    return await call.administration.connections.list(wanted, query.request(), query.after)
 
 
 @ROUTES.add("GET", "{scope}/connections/{connection}", "connections.list", scopes=SCOPES)
-async def _get(call: Call) -> ClientConnection:
+async def _get(call: Call) -> ConnectionInfo:
     """Get a connection to {scope}."""
     tenant = call.path.get("tenant", "")
-    found = await call.administration.connections.get(tenant, call.path["connection"])
-    return ClientConnection(**asdict(found))
+    return await call.administration.connections.get(tenant, call.path["connection"])
 
 
 @ROUTES.add("DELETE", "{scope}/connections/{connection}", "connections.close", scopes=SCOPES)
@@ -102,8 +58,7 @@ async def _close(call: Call) -> None:
 @ROUTES.add(
     "DELETE", "{scope}/connections", "connections.close", scopes=SCOPES, query=ConnectedUser
 )
-async def _close_user(call: Call) -> ClosedCount:
+async def _close_user(call: Call) -> ClosedConnections:
     """Close a user's connections to {scope}."""
     tenant = call.path.get("tenant", "")
-    found = await call.administration.connections.close_user(tenant, call.query.user)
-    return ClosedCount(**asdict(found))
+    return await call.administration.connections.close_user(tenant, call.query.user)

@@ -7,9 +7,10 @@ from dataclasses import asdict
 from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model
-from broker.protocols.http.rest.paging import PageInfo, PageQuery, ScopedQuery
+from broker.protocols.http.rest.paging import PageQuery, ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin import device_values
+from magnetar.admin.device_values import Device, DeviceList
 from magnetar.admin.pages import DEFAULT_LIMIT
 
 ROUTES: Final = RouteTable()
@@ -23,110 +24,6 @@ class DeviceQuery(ScopedQuery):
 
     topic: str = ""
     state: str = ""
-
-
-class DeviceSummary(Model):
-    """An MQTT session. `sinceMs` is when it has connected or gone offline."""
-
-    client_id: str
-    topic: str
-    user: str
-    state: str
-    since_ms: int
-    address: str
-    expiry_s: int
-    subscriptions: int
-    backlog_messages: int
-    in_flight_messages: int
-
-
-class DeviceTopic(Model):
-    """A topic that has MQTT sessions or retained messages. -1 means unknown."""
-
-    topic: str
-    sessions: int
-    connected: int
-    retained_messages: int
-
-
-class DeviceList(Model):
-    """One page of MQTT sessions, and the 100 topics with the most sessions."""
-
-    devices: list[DeviceSummary]
-    page: PageInfo
-    topics: list[DeviceTopic]
-
-
-class DeviceSubscription(Model):
-    """A subscription of an MQTT session. A shared one has a `group`."""
-
-    filter: str
-    qos: int
-    no_local: bool
-    retain_as_published: bool
-    identifier: int
-    group: str
-    group_members: int
-    group_backlog_messages: int
-
-
-class DeviceConnection(Model):
-    """The connection of an MQTT session."""
-
-    id: str
-    protocol_version: str
-    keep_alive_s: int
-    max_in_flight_messages: int
-    awaiting_acknowledgement_since_ms: int
-    rate_limited: bool
-
-
-class DeviceWill(Model):
-    """The message that is published if a connection fails."""
-
-    mqtt_topic: str
-    payload_bytes: int
-    qos: int
-    retain: bool
-    delay_s: int
-
-
-class Disconnect(Model):
-    """The end of an MQTT client's connection, and how many in a row the broker has closed."""
-
-    time_ms: int
-    address: str
-    reason: str
-    failures: int
-
-
-class Takeover(Model):
-    """A connection has replaced another one with the same client id."""
-
-    time_ms: int
-    old_address: str
-    new_address: str
-
-
-class DroppedMessages(Model):
-    """Messages that an MQTT session was not sent, for one cause."""
-
-    cause: str
-    messages: int
-    last_ms: int
-
-
-class Device(Model):
-    """An MQTT session in detail, with one page of its subscriptions."""
-
-    summary: DeviceSummary
-    subscriptions: list[DeviceSubscription]
-    page: PageInfo
-    connection: DeviceConnection | None
-    will: DeviceWill | None
-    last_disconnect: Disconnect | None
-    takeovers: list[Takeover]
-    dropped: list[DroppedMessages]
 
 
 class EndedSession(Model):
@@ -188,21 +85,20 @@ def _message(found: device_values.RetainedMessage) -> RetainedMessage:
 async def _list(call: Call) -> DeviceList:
     """List MQTT sessions."""
     query = call.query
-    found = await call.administration.devices.list(
+    return await call.administration.devices.list(
         tenant=query.tenant,
         namespace=query.namespace,
         topic=query.topic,
         state=query.state,
         page=query.request(),
     )
-    return DeviceList(**asdict(found))
 
 
 @ROUTES.add("GET", _SESSION, "devices.get", query=PageQuery)
 async def _get(call: Call) -> Device:
     """Describe an MQTT session."""
     devices, page = call.administration.devices, call.query.request()
-    return Device(**asdict(await devices.get(call.path["clientId"], topic=call.topic, page=page)))
+    return await devices.get(call.path["clientId"], topic=call.topic, page=page)
 
 
 @ROUTES.add("DELETE", f"{_SESSION}/connection", "devices.close")

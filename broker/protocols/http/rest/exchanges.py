@@ -11,15 +11,18 @@ from pydantic import Field
 
 from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
-from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
+from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.exchange_values import (
     BindingInfo,
     ExchangeInfo,
+    QueueConsumer,
     QueueDefaults,
     QueueInfo,
     QueuePolicy,
+    UnroutableList,
 )
+from magnetar.admin.pages import PageInfo
 from magnetar.errors import InvalidArgument
 
 ROUTES: Final = RouteTable()
@@ -88,21 +91,6 @@ class QueueSearch(ScopedQuery):
     """`sort` is name, namespace, ready, unacknowledged, consumers, incoming or outgoing."""
 
 
-class QueueConsumer(Model):
-    """An AMQP consumer. `connection` is empty unless the caller may list connections."""
-
-    name: str
-    connection: str
-    channel: int
-    prefetch: int
-    no_ack: bool
-    exclusive: bool
-    priority: int
-    active: bool
-    unacknowledged: int
-    last_delivery_ms: int
-
-
 class QueueCounts(Model):
     queue: Queue
     messages: int
@@ -118,24 +106,6 @@ class UnroutableQuery(Model):
     """`namespace`, as tenant/namespace, narrows the list."""
 
     namespace: str = ""
-
-
-class UnroutableMessages(Model):
-    """`unmatchedKeys` are those of the last `routingKeys` that would still reach no queue."""
-
-    namespace: str
-    exchange: str
-    messages: int
-    returned_messages: int
-    last_time_ms: int
-    routing_keys: list[str]
-    unmatched_keys: list[str]
-    is_expected: bool
-
-
-class UnroutableList(Model):
-    exchanges: list[UnroutableMessages]
-    unanswered: dict[str, str]
 
 
 class BindingTarget(Model):
@@ -326,14 +296,13 @@ async def _summaries(call: Call) -> QueueSummaries:
         query.request(), query.tenant, query.namespace
     )
     queues = [QueueSummary(**asdict(one)) for one in found.rows]
-    return QueueSummaries(queues=queues, page=PageInfo(**asdict(found.page)))
+    return QueueSummaries.model_validate({"queues": queues, "page": asdict(found.page)})
 
 
 @ROUTES.add("GET", "/admin/v2/unroutable", "queues.list", query=UnroutableQuery)
 async def _unroutable(call: Call) -> UnroutableList:
     """Count the messages that reached no queue, per exchange."""
-    found = await call.administration.queue_lists.unroutable(call.query.namespace)
-    return UnroutableList(**asdict(found))
+    return await call.administration.queue_lists.unroutable(call.query.namespace)
 
 
 @ROUTES.add("GET", QUEUE, "queues.get")

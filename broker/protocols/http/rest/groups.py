@@ -6,96 +6,15 @@ from dataclasses import asdict
 from typing import Final, Literal
 
 from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Partitions
-from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
+from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.groups.values import ResetTarget
 from magnetar.admin import group_values as values
+from magnetar.admin.group_values import GroupDetails, GroupList
 
 ROUTES: Final = RouteTable()
 GROUPS: Final = "/admin/v2/groups"
 GROUP: Final = GROUPS + "/{tenant}/{namespace}/{group}"
-
-
-class GroupSummary(Model):
-    """A row of the list of groups. Its topics are named within its namespace."""
-
-    namespace: str
-    name: str
-    type: str
-    state: str
-    members: int
-    topics: list[str]
-    lag: int
-    is_lag_complete: bool
-
-
-class GroupList(Model):
-    """One page of groups. They can be sorted by name, type, state, members and lag."""
-
-    groups: list[GroupSummary]
-    page: PageInfo
-
-
-class TopicAssignment(Model):
-    """A topic that a member subscribes to, and the partitions that it has."""
-
-    topic: str
-    partitions: list[int]
-
-
-class GroupMember(Model):
-    """A member of a group. Only an administrator of the tenant sees its user."""
-
-    member_id: str
-    instance_id: str
-    client_id: str
-    address: str
-    user: str
-    assignment: list[TopicAssignment]
-
-
-class GroupPartition(Model):
-    """A group's position in a partition. No member reads one without `memberIds`."""
-
-    topic: str
-    partition: int
-    offset: int | None
-    end_offset: int | None
-    lag: int | None
-    oldest_ms: int
-    committed_ms: int
-    member_ids: list[str]
-    problem: str
-
-
-class Rebalance(Model):
-    """What a member did to make its group rebalance."""
-
-    time_ms: int
-    cause: str
-    reason: str
-    member_id: str
-    client_id: str
-    address: str
-    member_age_ms: int
-    poll_interval_ms: int
-
-
-class GroupDetails(Model):
-    """A group with its members, its partitions and its recent rebalances, newest first."""
-
-    namespace: str
-    name: str
-    type: str
-    state: str
-    assignor: str
-    coordinator: str
-    lag: int
-    committed_ms: int
-    members: list[GroupMember]
-    partitions: list[GroupPartition]
-    missing_topics: list[str]
-    rebalances: list[Rebalance]
 
 
 class ResetQuery(Model):
@@ -130,15 +49,13 @@ class OffsetReset(Model):
 async def _list(call: Call) -> GroupList:
     """List the groups."""
     query, listing = call.query, call.administration.group_listing
-    found = await listing.list(query.tenant, query.namespace, query.request())
-    return GroupList(**asdict(found))
+    return await listing.list(query.tenant, query.namespace, query.request())
 
 
 @ROUTES.add("GET", GROUP, "groups.get")
 async def _get(call: Call) -> GroupDetails:
     """Get a group."""
-    found = await call.administration.groups.get(call.namespace, call.path["group"])
-    return GroupDetails(**asdict(found))
+    return await call.administration.groups.get(call.namespace, call.path["group"])
 
 
 @ROUTES.add("GET", f"{GROUP}/reset", "groups.reset", query=ResetQuery)

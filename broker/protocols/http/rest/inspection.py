@@ -11,7 +11,7 @@ from pydantic import Field
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.search.values import SearchQuery
-from magnetar.admin.inspection_values import SubscriptionTrace
+from magnetar.admin.inspection_values import Finding, PeerTrace, SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.scheduled_id import parse_any_id
 
@@ -71,14 +71,6 @@ class Matches(Model):
     warnings: list[str]
 
 
-class StateAtPeer(Model):
-    """Whether a message has reached another cluster."""
-
-    cluster: str
-    state: str
-    reason: str
-
-
 class StateInSubscription(Model):
     """The state of a message in one subscription, Kafka group, MQTT session or queue."""
 
@@ -103,34 +95,12 @@ class Trace(Model):
     message: Match | None = None
     bookies: dict[str, str]
     offloaded: bool
-    peers: list[StateAtPeer]
+    peers: list[PeerTrace]
     subscriptions: list[StateInSubscription]
     others: list[StateInSubscription]
     exchange: str
     routing_key: str
     warnings: list[str]
-
-
-class Subject(Model):
-    """The group, queue, device or other subject of a finding."""
-
-    kind: str
-    namespace: str
-    name: str
-
-
-class Finding(Model):
-    """A problem, with its effect, its remedy and a command."""
-
-    severity: str
-    code: str
-    problem: str
-    effect: str
-    remedy: str
-    command: str
-    topic: str
-    subscription: str
-    subject: Subject | None
 
 
 def _match(message: StoredMessage) -> Match:
@@ -201,7 +171,7 @@ async def _trace(call: Call) -> Trace:
         message=None if found.message is None else _match(found.message),
         bookies={one.bookie_id: one.state for one in found.bookies},
         offloaded=found.offloaded,
-        peers=[StateAtPeer(**asdict(one)) for one in found.peers],
+        peers=[*found.peers],
         subscriptions=[_state(one) for one in found.subscriptions],
         others=[_state(one) for one in found.others],
         exchange=found.exchange,
@@ -220,4 +190,4 @@ async def _trace(call: Call) -> Trace:
 async def _diagnose(call: Call) -> list[Finding]:
     """List the problems of the cluster, worst first."""
     topic = call.topic if "topic" in call.path else ""
-    return [Finding(**asdict(one)) for one in await call.administration.diagnosis.findings(topic)]
+    return await call.administration.diagnosis.findings(topic)

@@ -7,11 +7,11 @@ from functools import cache
 from http import HTTPStatus
 from typing import Any, Final
 
-from pydantic import TypeAdapter
 from pydantic.json_schema import JsonSchemaMode
 
 from broker.protocols.http.rest.models import Reason
 from broker.protocols.http.rest.path_parts import PARTS, PLACEHOLDER
+from broker.protocols.http.rest.results import SchemaGenerator, adapter_for
 from broker.protocols.http.rest.route import BYTES, JSON, Route
 from broker.protocols.http.rest.routes import ROUTES
 from magnetar import __version__
@@ -57,8 +57,8 @@ class _Schemas:
         self.models: dict[str, Json] = {}
 
     def of(self, kind: Any, mode: JsonSchemaMode) -> Json:
-        schema = TypeAdapter(kind).json_schema(
-            ref_template="#/components/schemas/{model}", mode=mode
+        schema = adapter_for(kind).json_schema(
+            ref_template="#/components/schemas/{model}", schema_generator=SchemaGenerator, mode=mode
         )
         models = schema.pop("$defs", {})
         if mode == "serialization":

@@ -34,14 +34,6 @@ class ScopedQuery(PageQuery):
     namespace: str = ""
 
 
-class PageInfo(Model):
-    """The number of all rows and of matching ones, and why a broker's rows are missing."""
-
-    total: int
-    matching: int
-    unanswered: dict[str, str]
-
-
 class Listed(NamedTuple):
     """One page of a list. `link` is empty on the last page."""
 

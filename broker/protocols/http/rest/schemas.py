@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from http import HTTPStatus
 from typing import Final
 
 from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, MapOf, Model
-from broker.protocols.http.rest.paging import PageInfo, ScopedQuery
+from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.schemas.definitions import identity_of, normalized
 from broker.schemas.files import SchemaFile
 from broker.service.administration.schemas import Named
+from magnetar.admin.schema_values import SchemaDiff, SubjectList
 from magnetar.errors import IncompatibleSchema, ResourceNotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
@@ -67,48 +67,11 @@ class SchemaDeletion(Model):
     force: bool = False
 
 
-class SchemaSubject(Model):
-    """A topic's history of schemas, or another subject of Confluent's API."""
-
-    namespace: str
-    name: str
-    topic: str
-    type: str
-    versions: int
-    changed_ms: int
-    compatibility: str
-
-
-class SubjectPage(Model):
-    """One page of subjects."""
-
-    subjects: list[SchemaSubject]
-    page: PageInfo
-
-
 class ComparedVersions(Model):
     """Two versions. By default, `new` is the latest, and `old` the one before it."""
 
     old: Count | None = None
     new: Count | None = None
-
-
-class FieldChange(Model):
-    """A field that was added, removed or changed."""
-
-    path: str
-    change: str
-    before: str
-    after: str
-
-
-class SchemaDiff(Model):
-    """The fields that differ, and the lines, each after `-`, `+` or a space."""
-
-    old_version: int
-    new_version: int
-    fields: list[FieldChange]
-    lines: list[str]
 
 
 def _topic(call: Call) -> TopicName:
@@ -124,10 +87,10 @@ async def _of_file(call: Call) -> SchemaInfo:
 
 
 @ROUTES.add("GET", "/admin/v2/subjects", "schemas.find", query=ScopedQuery)
-async def _subjects(call: Call) -> SubjectPage:
+async def _subjects(call: Call) -> SubjectList:
     """List the topics' schemas and Confluent's subjects."""
     query, schemas = call.query, call.administration.schema_lists
-    return SubjectPage(**asdict(await schemas.list(query.tenant, query.namespace, query.request())))
+    return await schemas.list(query.tenant, query.namespace, query.request())
 
 
 @ROUTES.add(
@@ -148,7 +111,7 @@ async def _diff(call: Call) -> SchemaDiff:
     subject = call.path.get("subject", "")
     named = Named.of("" if subject else call.topic, call.namespace, subject)
     versions = await call.administration.schema_lists.versions(named)
-    return SchemaDiff(**asdict(await versions.diff(call.query.old, call.query.new)))
+    return await versions.diff(call.query.old, call.query.new)
 
 
 def _stored(one: SchemaVersion) -> StoredSchema:

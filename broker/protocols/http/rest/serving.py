@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, partial
+from functools import cached_property, partial
 from http import HTTPStatus
 from itertools import chain
 from typing import Any, Final
@@ -24,6 +24,7 @@ from broker.protocols.http.rest.fields import ANY_VALUE, Defaults, Intent, check
 from broker.protocols.http.rest.paging import Listed
 from broker.protocols.http.rest.path_parts import parsed_path, path_pattern, resource_of, topic_of
 from broker.protocols.http.rest.refusals import no_route, refusal
+from broker.protocols.http.rest.results import adapter_for, validated
 from broker.protocols.http.rest.route import JSON, Call, MessagingCall, Route
 from broker.protocols.http.rest.routes import ROUTES
 from broker.service.administration.limits import REQUEST_ITEMS
@@ -47,16 +48,20 @@ PULSAR_PARAMETERS: Final[Defaults] = {
 
 _BARE_TEXT: Final = re.compile(r"(?!(?:true|false|null)\Z)[A-Za-z][\w.:=-]*")
 
-_adapter: Callable[[Any], TypeAdapter[Any]] = cache(TypeAdapter)
-
 
 class _Endpoint:
-    """A route with the codecs for its request and response bodies."""
+    """A route with the codecs for its request and response bodies, built on first use."""
 
     def __init__(self, route: Route) -> None:
         self.route = route
-        self._body = None if route.body is None else _adapter(route.body)
-        self._response_type = None if route.response is None else _adapter(route.response)
+
+    @cached_property
+    def _body(self) -> TypeAdapter[Any] | None:
+        return None if self.route.body is None else adapter_for(self.route.body)
+
+    @cached_property
+    def _response_type(self) -> TypeAdapter[Any] | None:
+        return None if self.route.response is None else adapter_for(self.route.response)
 
     async def call(
         self, request: web.Request, parts: Mapping[str, str], context: HandlerContext | None
@@ -275,6 +280,7 @@ def _response(
     if isinstance(result, Listed):
         result, link = result
         headers = {"Link": link} if link else {}
+    result = validated(response, result)
     # Warnings are off, because handlers may return a tuple for a list.
     body = response.dump_json(result, by_alias=True, exclude_none=True, warnings=False)
     return web.Response(body=body, content_type=JSON, headers=headers)

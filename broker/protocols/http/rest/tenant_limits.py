@@ -9,6 +9,7 @@ from pydantic import ConfigDict, StrictInt
 
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.route import Call, RouteTable
+from magnetar.admin.values import TenantUsage
 
 ROUTES: Final = RouteTable()
 TENANT: Final = "/admin/v2/tenants/{tenant}"
@@ -29,18 +30,6 @@ class TenantLimits(Model):
     max_users: StrictInt | None = None
 
 
-class TenantUsage(Model):
-    """A rate is measured while it is limited, and storage while the tenant has any limit."""
-
-    publish_rate_messages: int | None
-    publish_rate_bytes: int | None
-    dispatch_rate_messages: int | None
-    dispatch_rate_bytes: int | None
-    storage_bytes: int | None
-    topics: int
-    users: int
-
-
 @ROUTES.add("GET", f"{TENANT}/limits", "tenants.get")
 async def _get(call: Call) -> TenantLimits:
     """Get a tenant's limits."""
@@ -57,4 +46,4 @@ async def _set(call: Call) -> None:
 @ROUTES.add("GET", f"{TENANT}/usage", "tenants.get")
 async def _usage(call: Call) -> TenantUsage:
     """Get how much of its limits a tenant uses."""
-    return TenantUsage(**asdict(await call.administration.tenant_limits.usage(call.path["tenant"])))
+    return await call.administration.tenant_limits.usage(call.path["tenant"])

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from typing import Annotated, Final
 
 from pydantic import Field
 
 from broker.protocols.http.rest.models import ListOf, Model
 from broker.protocols.http.rest.route import Call, RouteTable
+from magnetar.admin.values import AccessKey, UserInfo
 from tenants.users import user_info
 
 ROUTES: Final = RouteTable()
@@ -52,24 +52,6 @@ class NewAccessKey(Model):
     secret_key: Secret = ""
 
 
-class AccessKey(Model):
-    """An access key with its secret key, which cannot be read again."""
-
-    access_key: str
-    secret_key: str = Field(repr=False)
-
-
-class User(Model):
-    """A stored user. Its tenant is empty if it belongs to the cluster."""
-
-    tenant: str
-    name: str
-    groups: list[str]
-    mechanisms: list[str]
-    has_previous_password: bool
-    access_keys: list[str]
-
-
 def _user(call: Call) -> tuple[str, str]:
     return call.path.get("tenant", ""), call.path["user"]
 
@@ -81,9 +63,9 @@ async def _list(call: Call) -> list[str]:
 
 
 @ROUTES.add("GET", USER, "users.list", scopes=SCOPES)
-async def _get(call: Call) -> User:
+async def _get(call: Call) -> UserInfo:
     """Get a user of {scope}."""
-    return User(**asdict(user_info(await call.administration.users.get(*_user(call)))))
+    return user_info(await call.administration.users.get(*_user(call)))
 
 
 @ROUTES.add("PUT", USER, "users.set", scopes=SCOPES, body=NewUser)
@@ -131,10 +113,9 @@ async def _set_groups(call: Call) -> None:
 @ROUTES.add("POST", f"{USER}/accessKeys", "users.set", scopes=SCOPES, body=NewAccessKey)
 async def _create_access_key(call: Call) -> AccessKey:
     """Create an access key for a user of {scope}."""
-    made = await call.administration.users.create_access_key(
+    return await call.administration.users.create_access_key(
         *_user(call), call.body.access_key, call.body.secret_key
     )
-    return AccessKey(**asdict(made))
 
 
 @ROUTES.add("DELETE", f"{USER}/accessKeys/{{accessKey}}", "users.set", scopes=SCOPES)
