@@ -250,7 +250,13 @@ class _Request:
 
         def call_with(api: AdministrationApi) -> Call:
             return Call(
-                self._principal, api, self._broker, self._gateway, resource, self._query, form
+                principal=self._principal,
+                administration=api,
+                broker=self._broker,
+                gateway=self._gateway,
+                resource=resource,
+                query=self._query,
+                form=form,
             )
 
         request = partial(self._administration.request, self._principal, action.operation, resource)

@@ -101,7 +101,16 @@ async def _result(request: web.Request, context: HandlerContext, health: BrokerH
         principal, route.operation, route.resource(path, principal), audit=read_and_describe
     ) as api:
         return await route.handler(
-            Call(context, health, api, principal, path, request.query, body, request)
+            Call(
+                context=context,
+                health=health,
+                api=api,
+                principal=principal,
+                path=path,
+                query=request.query,
+                body=body,
+                request=request,
+            )
         )
 
 

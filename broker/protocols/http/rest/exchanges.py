@@ -270,13 +270,13 @@ async def _publish(call: Call) -> ReachedQueues:
     except ValueError:
         raise InvalidArgument(f"the payload is not valid {body.encoding}") from None
     queues = await call.administration.exchanges.publish(
-        call.namespace,
-        call.path["exchange"],
-        body.routing_key,
-        payload,
-        body.headers,
-        body.priority,
-        body.ttl_ms,
+        namespace=call.namespace,
+        exchange=call.path["exchange"],
+        key=body.routing_key,
+        payload=payload,
+        headers=body.headers,
+        priority=body.priority,
+        ttl_ms=body.ttl_ms,
     )
     return ReachedQueues(queues=queues)
 

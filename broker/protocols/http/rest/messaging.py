@@ -130,17 +130,17 @@ class ReceiveOne(_Model):
 
     def options(self, max_messages: int = 1, max_bytes: int = 0) -> values.ReceiveOptions:
         return values.ReceiveOptions(
-            max_messages,
-            max_bytes,
-            self.wait_ms,
-            self.lease_ms,
-            _TYPES[self.type],
-            self.consumer_name,
-            InitialPosition(self.initial_position),
-            self.filter,
-            self.tags,
-            self.max_deliveries,
-            self.dead_letter_topic,
+            max_messages=max_messages,
+            max_bytes=max_bytes,
+            wait_ms=self.wait_ms,
+            lease_ms=self.lease_ms,
+            consumer_type=_TYPES[self.type],
+            consumer_name=self.consumer_name,
+            initial_position=InitialPosition(self.initial_position),
+            filter=self.filter,
+            tags=self.tags,
+            max_deliveries=self.max_deliveries,
+            dead_letter_topic=self.dead_letter_topic,
         )
 
 

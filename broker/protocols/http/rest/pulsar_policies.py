@@ -144,24 +144,24 @@ def _plain(
 ) -> PulsarPolicy:
     """Define a policy that consists of one number or boolean."""
     return PulsarPolicy(
-        path,
-        topic_path,
-        body,
-        (setting,),
-        lambda found: found[setting] if body is bool else _units(found[setting], unit),
-        lambda value: {setting: value if body is bool else _scaled(value, unit)},
+        path=path,
+        topic_path=topic_path,
+        body=body,
+        settings=(setting,),
+        read=lambda found: found[setting] if body is bool else _units(found[setting], unit),
+        write=lambda value: {setting: value if body is bool else _scaled(value, unit)},
     )
 
 
 def _bound(path: str, topic_path: str | None, setting: str) -> PulsarPolicy:
     """Define a policy that sets a maximum. In Pulsar's format, 0 means no limit."""
     return PulsarPolicy(
-        path,
-        topic_path,
-        Count,
-        (setting,),
-        lambda found: max(int(found[setting]), 0),
-        lambda value: {setting: value},
+        path=path,
+        topic_path=topic_path,
+        body=Count,
+        settings=(setting,),
+        read=lambda found: max(int(found[setting]), 0),
+        write=lambda value: {setting: value},
     )
 
 
@@ -177,14 +177,14 @@ def _rate(path: str, body: type[Model], **settings: str) -> PulsarPolicy:
         return {name: getattr(wanted, field) for field, name in settings.items()}
 
     return PulsarPolicy(
-        path,
-        path,
-        body,
-        tuple(settings.values()),
-        lambda found: body.model_validate(
+        path=path,
+        topic_path=path,
+        body=body,
+        settings=tuple(settings.values()),
+        read=lambda found: body.model_validate(
             {field: found[name] for field, name in settings.items() if name in found}
         ),
-        write,
+        write=write,
     )
 
 
@@ -234,12 +234,12 @@ def _offload_changes(wanted: OffloadPolicies) -> Changes:
 
 
 OFFLOAD_POLICIES: Final = PulsarPolicy(
-    "offloadPolicies",
-    "offloadPolicies",
-    OffloadPolicies,
-    tuple(name for name, _ in _OFFLOAD_FIELDS.values()),
-    _offload_policies,
-    _offload_changes,
+    path="offloadPolicies",
+    topic_path="offloadPolicies",
+    body=OffloadPolicies,
+    settings=tuple(name for name, _ in _OFFLOAD_FIELDS.values()),
+    read=_offload_policies,
+    write=_offload_changes,
 )
 TTL: Final = _plain("messageTTL", "messageTTL", "message_ttl_ms", Count, 1_000)
 BOUNDS: Final = (
@@ -284,12 +284,12 @@ RATES: Final = {
     ),
 }
 RETENTION: Final = PulsarPolicy(
-    "retention",
-    "retention",
-    Retention,
-    ("retention_minutes", "retention_bytes"),
-    _retention,
-    _retention_changes,
+    path="retention",
+    topic_path="retention",
+    body=Retention,
+    settings=("retention_minutes", "retention_bytes"),
+    read=_retention,
+    write=_retention_changes,
 )
 COMPACTION_THRESHOLD: Final = _bound(
     "compactionThreshold", "compactionThreshold", "compaction_threshold_bytes"
@@ -310,35 +310,35 @@ OF_NAMESPACE: Final = {
     "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
     "persistence": PulsarPolicy(
-        "persistence",
-        "persistence",
-        Persistence,
-        ("ensemble_size", "write_quorum", "ack_quorum"),
-        _persistence,
-        lambda wanted: {
+        path="persistence",
+        topic_path="persistence",
+        body=Persistence,
+        settings=("ensemble_size", "write_quorum", "ack_quorum"),
+        read=_persistence,
+        write=lambda wanted: {
             "ensemble_size": wanted.bookkeeper_ensemble or None,
             "write_quorum": wanted.bookkeeper_write_quorum or None,
             "ack_quorum": wanted.bookkeeper_ack_quorum or None,
         },
-        HTTPStatus.BAD_REQUEST,
+        bad_value=HTTPStatus.BAD_REQUEST,
     ),
     "deduplication_enabled": _plain("deduplication", "deduplicationEnabled", "deduplication", bool),
     "auto_topic_creation": PulsarPolicy(
-        "autoTopicCreation",
-        None,
-        AutoTopicCreation,
-        ("auto_create_topics", "auto_create_partitions"),
-        _auto_creation,
-        _auto_creation_changes,
-        HTTPStatus.BAD_REQUEST,
+        path="autoTopicCreation",
+        topic_path=None,
+        body=AutoTopicCreation,
+        settings=("auto_create_topics", "auto_create_partitions"),
+        read=_auto_creation,
+        write=_auto_creation_changes,
+        bad_value=HTTPStatus.BAD_REQUEST,
     ),
     "schema_compatibility_strategy": PulsarPolicy(
-        "schemaCompatibilityStrategy",
-        "schemaCompatibilityStrategy",
-        SchemaStrategy,
-        ("schema_compatibility",),
-        lambda found: str(found["schema_compatibility"]).upper(),
-        lambda name: {"schema_compatibility": None if name == "UNDEFINED" else name},
+        path="schemaCompatibilityStrategy",
+        topic_path="schemaCompatibilityStrategy",
+        body=SchemaStrategy,
+        settings=("schema_compatibility",),
+        read=lambda found: str(found["schema_compatibility"]).upper(),
+        write=lambda name: {"schema_compatibility": None if name == "UNDEFINED" else name},
         unset="UNDEFINED",
         method="PUT",
     ),
@@ -361,13 +361,13 @@ OF_NAMESPACE: Final = {
 }
 """The namespace policies, keyed by their fields in `NamespacePolicies`."""
 REPLICATION: Final = PulsarPolicy(
-    None,
-    "replication",
-    ListOf[str],
-    ("replication_clusters",),
-    lambda found: [*cluster_names(found["replication_clusters"])],
-    lambda names: {"replication_clusters": names},
-    HTTPStatus.FORBIDDEN,
+    path=None,
+    topic_path="replication",
+    body=ListOf[str],
+    settings=("replication_clusters",),
+    read=lambda found: [*cluster_names(found["replication_clusters"])],
+    write=lambda names: {"replication_clusters": names},
+    bad_value=HTTPStatus.FORBIDDEN,
 )
 """The policy for a topic's replication clusters.
 

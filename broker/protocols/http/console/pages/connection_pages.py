@@ -56,7 +56,15 @@ async def producer_listing(call: Call, stats: TopicStats, page_rows: int) -> Lis
     if shared and ROCKETMQ in listed and not shared.page.unanswered:
         rows = {key: one for key, one in rows.items() if not _is_of_gateway(one)}
     for one in shared.connections if shared else ():
-        row = ProducerStats(one.client_id or one.id, 0, "shared", 0, -1, one.protocol, one.client)
+        row = ProducerStats(
+            name=one.client_id or one.id,
+            epoch=0,
+            access_mode="shared",
+            pending_batches=0,
+            last_sequence_id=-1,
+            protocol=one.protocol,
+            client=one.client,
+        )
         rows[row.name, row.client] = row
     columns = {"name": attrgetter("name")}
     listing = Listing("producers", rows.values(), call.query, columns, page_rows=page_rows)

@@ -188,7 +188,13 @@ async def _publish(call: Call) -> Done:
     payload = call.form.get("payload", "").replace("\r\n", "\n").encode()
     headers = table_of(call.text("headers"))
     queues = await call.administration.exchanges.publish(
-        call.namespace, name, key, payload, headers, 0, 0
+        namespace=call.namespace,
+        exchange=name,
+        key=key,
+        payload=payload,
+        headers=headers,
+        priority=0,
+        ttl_ms=0,
     )
     if not queues:
         raise InvalidArgument(

@@ -74,14 +74,14 @@ def consumer_listing(
     for subscription, one in consumers:
         if (other := merged.get((subscription, one.name))) is not None:
             one = ConsumerStats(
-                one.name,
-                one.consumer_id,
-                one.permits + other.permits,
-                one.delivered_messages + other.delivered_messages,
-                one.unacknowledged_messages + other.unacknowledged_messages,
-                one.active or other.active,
-                one.protocol,
-                one.client,
+                name=one.name,
+                consumer_id=one.consumer_id,
+                permits=one.permits + other.permits,
+                delivered_messages=one.delivered_messages + other.delivered_messages,
+                unacknowledged_messages=one.unacknowledged_messages + other.unacknowledged_messages,
+                active=one.active or other.active,
+                protocol=one.protocol,
+                client=one.client,
             )
         merged[subscription, one.name] = one
     rows = [(subscription, one) for (subscription, _), one in merged.items()]
@@ -161,7 +161,19 @@ def _consumers(stats: TopicStats) -> Iterator[tuple[str, ConsumerStats]]:
         for one in group.members:
             client = ClientInfo("", one.address, KAFKA, client_id=one.client_id)
             is_active = bool(one.partitions)
-            yield group.name, ConsumerStats(one.name, 0, 0, 0, 0, is_active, KAFKA, client)
+            yield (
+                group.name,
+                ConsumerStats(
+                    name=one.name,
+                    consumer_id=0,
+                    permits=0,
+                    delivered_messages=0,
+                    unacknowledged_messages=0,
+                    active=is_active,
+                    protocol=KAFKA,
+                    client=client,
+                ),
+            )
 
 
 def _backlog_of(stats: TopicStats) -> int:
