@@ -6,12 +6,13 @@ import re
 from dataclasses import fields, is_dataclass
 from functools import cache
 from inspect import getdoc
-from typing import Any, Final, NewType
+from typing import Any, Final, NewType, cast, get_args
 
-from pydantic import BaseModel, ConfigDict, TypeAdapter
+from pydantic import ConfigDict, TypeAdapter
 from pydantic.alias_generators import to_camel
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 
+from broker.protocols.http.rest.models import Model
 from magnetar.admin.access_values import AccessQuestion
 from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
 from magnetar.admin.inspection_values import PeerTrace
@@ -34,20 +35,24 @@ SCHEMA_NAMES: Final[dict[type, str]] = {
 }
 """The schemas that were released under another name than the SDK's. Generated clients use it."""
 
-_CONFIG: Final = ConfigDict(
-    alias_generator=to_camel, populate_by_name=True, revalidate_instances="always"
-)
+_CONFIG: Final = Model.model_config | ConfigDict(revalidate_instances="always")
 _RENAMED: Final = {kind.__name__: name for kind, name in SCHEMA_NAMES.items()}
 _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.*(?:\n {8}.*)*)", re.MULTILINE)
+
+
+def _has_dataclass(kind: Any) -> bool:
+    return (isinstance(kind, type) and is_dataclass(kind)) or any(
+        map(_has_dataclass, get_args(kind))
+    )
 
 
 @cache
 def adapter_for(kind: Any) -> TypeAdapter[Any]:
     """Return the adapter of any type. The dataclasses in it get camelCase field names."""
-    if isinstance(kind, type) and issubclass(kind, BaseModel):
+    if not _has_dataclass(kind):
         return TypeAdapter(kind)
     # pydantic refuses a config for a bare dataclass.
-    return TypeAdapter(NewType("Result", kind), config=_CONFIG)
+    return TypeAdapter(cast(Any, NewType("Result", kind)), config=_CONFIG)
 
 
 def validated(adapter: TypeAdapter[Any], result: object) -> object:
