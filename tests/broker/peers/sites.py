@@ -2,12 +2,35 @@
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections import Counter
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from itertools import permutations
 from unittest.mock import patch
 
+from broker.peers import sharing
 from magnetar import Client, InitialPosition
 from tests.support.cluster import InProcessCluster
+
+ROUNDS_PER_REPETITION = 15
+
+
+@contextmanager
+def prompt_sharing():
+    """Send changed settings to peers at once, but repeat unchanged ones only now and then."""
+    due = sharing._Peer.due
+    rounds = Counter()
+
+    def due_unless_repeated(peer):
+        rounds[id(peer)] += 1
+        if peer.sent == peer.offers and rounds[id(peer)] % ROUNDS_PER_REPETITION:
+            return {}
+        return due(peer)
+
+    with (
+        patch.object(sharing, "INTERVAL_S", 0.02),
+        patch.object(sharing._Peer, "due", due_unless_repeated),
+    ):
+        yield
 
 
 class Site:
@@ -21,7 +44,7 @@ class Site:
 @asynccontextmanager
 async def sites(*names: str, joined: bool = True, **settings):
     async with AsyncExitStack() as stack:
-        stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
+        stack.enter_context(prompt_sharing())
         found = []
         for name in names:
             host = await stack.enter_async_context(InProcessCluster(seed=name))

@@ -17,7 +17,8 @@ async def test_rounds_without_changes_read_no_settings_at_either_site(monkeypatc
 
     async def counted(sharing, peer, offers, **options):
         await exchange(sharing, peer, offers, **options)
-        rounds.append(peer)
+        if offers:
+            rounds.append(peer)
 
     async def three_rounds():
         rounds.clear()

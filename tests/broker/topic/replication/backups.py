@@ -5,14 +5,14 @@ from __future__ import annotations
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from itertools import count, permutations
-from unittest.mock import patch
 
 from magnetar import Client, InitialPosition
 from magnetar.runtime.clock import SystemClock
 from metadata.embedded.store import EmbeddedStore
 from metadata.restorations import Restorations
 from tests.bookie.memory_disk import MemoryDisk
-from tests.broker.topic.replication.clusters import LIMITS, TOPIC, Cluster
+from tests.broker.peers.sites import prompt_sharing
+from tests.broker.topic.replication.clusters import LIMITS, POLL_S, TOPIC, Cluster
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
@@ -78,7 +78,7 @@ class Restorable(Cluster):
             found.append(await self.admin.clusters.failover(NAMESPACE, self.name))
             return not found[-1].waiting
 
-        await eventually(is_done)
+        await eventually(is_done, pause_s=POLL_S)
         return found[-1]
 
 
@@ -100,7 +100,7 @@ async def two_sites(folder, limits=LIMITS, **policies):
     """Run the clusters east and west, with a replicated subscription `s`."""
     east, west = Restorable("east", folder, limits), Restorable("west", folder, limits)
     async with AsyncExitStack() as stack:
-        stack.enter_context(patch("broker.peers.sharing.INTERVAL_S", 0.02))
+        stack.enter_context(prompt_sharing())
         for one in (east, west):
             await one.start()
             stack.push_async_callback(one.stop)

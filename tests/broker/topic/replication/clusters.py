@@ -23,9 +23,10 @@ from tests.support.waiting import eventually
 
 TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
+POLL_S = 0.04
 LIMITS = BrokerLimits(
     replication=ReplicationLimits(
-        acknowledgement_delay_s=0.001, heartbeat_s=0.05, retry_max_s=0.05, scan_interval_s=0.1
+        acknowledgement_delay_s=0.001, heartbeat_s=0.25, retry_max_s=0.1, scan_interval_s=0.3
     )
 )
 
@@ -80,7 +81,7 @@ class Cluster:
         async def found() -> bool:
             return any(map(holds, await self.links()))
 
-        await eventually(found)
+        await eventually(found, pause_s=POLL_S)
 
     async def drained(self, topic: str = TOPIC) -> None:
         async def is_drained() -> bool:
@@ -93,7 +94,7 @@ class Cluster:
                 for one in links
             )
 
-        await eventually(is_drained)
+        await eventually(is_drained, pause_s=POLL_S)
 
     async def messages(self, topic: str = TOPIC) -> list[Message]:
         """Return all messages that the topic has now."""
