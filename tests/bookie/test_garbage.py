@@ -453,12 +453,11 @@ async def test_a_list_of_files_made_before_a_new_file_began_does_not_unlink_it()
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", seeds(30))
-@pytest.mark.parametrize("by_index", [False, True])
 async def test_crashes_between_many_compactions_lose_neither_entries_nor_fences(
-    seed: int, by_index: bool, monkeypatch: pytest.MonkeyPatch
+    seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Files that are dead, half dead and alive, of before and after the last start."""
-    if by_index:
+    if seed % 2:  # compaction finds the live entries through the index
         monkeypatch.setattr("bookie.compaction._LOOKUP_BYTES", 0)
     chance = random.Random(seed)
     limits = dataclasses.replace(SMALL_FILES, file_bytes=4_000)

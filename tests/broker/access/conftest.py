@@ -5,9 +5,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 import pytest
+from argon2 import PasswordHasher
 
 from tests.broker.access.guarded import SECRET
 from tests.support.cluster import InProcessCluster
+
+
+@pytest.fixture
+def cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Hash the passwords of a users file with Argon2's lowest cost."""
+    hasher = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
+    monkeypatch.setattr("magnetar.users.PasswordHasher", lambda: hasher)
 
 
 @pytest.fixture

@@ -243,6 +243,7 @@ async def test_published_keys_rotate_and_outlast_an_outage(discovery: bool) -> N
 
 
 @pytest.mark.extended
+@pytest.mark.usefixtures("cheap_hashes")
 async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypatch) -> None:
     users(file := tmp_path / "users", "set", "ann", given="first\n")
     provider, hashed, matches = (
@@ -268,6 +269,7 @@ async def test_a_right_password_is_hashed_once_per_line(tmp_path: Path, monkeypa
 
 
 @pytest.mark.extended
+@pytest.mark.usefixtures("cheap_hashes")
 async def test_passwords_of_a_file(made: InProcessCluster, tmp_path: Path) -> None:
     file = tmp_path / "users"
     users(file, "set", "root", given="sésame: open\r\n")

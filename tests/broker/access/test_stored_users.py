@@ -179,6 +179,7 @@ async def test_an_imported_user_pays_for_scram_hashes_only_on_failure(node, user
 
 
 @pytest.mark.extended
+@pytest.mark.usefixtures("cheap_hashes")
 async def test_a_tenant_cannot_take_the_name_of_another_user(made, tmp_path) -> None:
     (file := tmp_path / "users").write_text(f"filed:{hash_of('theirs')}\n")
     async with (
@@ -246,6 +247,7 @@ async def test_a_flood_of_logins_leaves_room_for_the_tenants_other_addresses(nod
 @pytest.mark.parametrize(
     ("name", "port"), [("bob", "{}"), ("bob{}", "1"), ("bob", "1"), ("alice", "1")]
 )
+@pytest.mark.usefixtures("cheap_hashes")
 async def test_wrong_passwords_lock_out_no_other_client_behind_a_proxy(
     node, made, tmp_path, kind, name, port
 ) -> None:

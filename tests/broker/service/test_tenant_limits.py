@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
+from typer.testing import CliRunner
 
 from broker.service.monitoring import tenant_usage
 from broker.service.monitoring.tenant_usage import share_of
 from broker.topic.rates.tenant_quota import TenantQuota
 from magnetar import InitialPosition
 from magnetar.admin.values import TenantLimits, TenantUsage
+from magnetar.cli.app import app
 from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, ResourceNotFound
 from metadata.tenant_usage import BrokerUsage
 from tests.broker.service.gateway.world import Pair, pair, refused
@@ -73,12 +74,9 @@ async def test_limits_are_set_read_and_removed(two):
 @pytest.mark.extended
 async def test_limits_over_rest_and_on_the_command_line(two):
     async def magnetar(*words: str) -> str:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-m", "magnetar", "admin", "tenants", *words),
-            *("--url", f"magnetar://{two.near.node.address}"),
-            stdout=asyncio.subprocess.PIPE,
-        )
-        return " ".join((await process.communicate())[0].decode().split())
+        command = ["admin", "tenants", *words, "--url", f"magnetar://{two.near.node.address}"]
+        result = await asyncio.to_thread(CliRunner().invoke, app, command)
+        return " ".join(result.stdout.split())
 
     url = f"http://{two.far.node.admin_address}/admin/v2/tenants/shop"
     await two.admin.topics.create("shop/a/t", 3)

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
-import sys
 from contextlib import suppress
 from itertools import chain
 
 import pytest
+from typer.testing import CliRunner
 
 from broker.api.requests import SYSTEM
 from broker.cluster.ownership.ownership import ProbeResult
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
+from magnetar.cli.app import app
 from magnetar.errors import NotSupported, OperationTimeout
 from tests.broker.served import Served, served
 from tests.broker.world import World, world
@@ -149,13 +149,8 @@ async def test_the_command_line_takes_the_full_name() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s")
 
-        done = await asyncio.to_thread(
-            subprocess.run,
-            [sys.executable, "-m", "magnetar", "produce", TOPIC, "-m", "x", "--url", broker.url],
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
+        command = ["produce", TOPIC, "-m", "x", "--url", broker.url]
+        result = await asyncio.to_thread(CliRunner().invoke, app, command)
 
-        assert done.returncode == 0, done.stderr
+        assert result.exit_code == 0, result.exception
         assert (await consumer.receive(5_000)).data == b"x"

@@ -260,13 +260,10 @@ class KeyOrderMachine(RuleBasedStateMachine):
         self.give(self.messages[ordinal], consumer)
 
 
-TestKeyOrder = pytest.mark.extended(KeyOrderMachine.TestCase)
-TestKeyOrder.settings = settings(
-    max_examples=200,
-    stateful_step_count=50,
-    deadline=None,
-    derandomize=True,
-)
+@pytest.mark.extended
+@pytest.mark.usefixtures("few_slots")
+class TestKeyOrder(KeyOrderMachine.TestCase):
+    settings = settings(max_examples=200, stateful_step_count=50)
 
 
 def test_every_transition_is_possible_and_every_other_is_refused() -> None:

@@ -265,6 +265,7 @@ class Watcher:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", range(6))
+@pytest.mark.usefixtures("few_slots")
 async def test_the_promises_hold_whatever_happens(seed: int) -> None:
     """Twelve keys, up to five consumers that come, go, fail, dawdle and acknowledge."""
     chance = random.Random(seed)
@@ -325,11 +326,7 @@ async def act(chance: random.Random, watcher: Watcher, name: str) -> None:
     if not held:
         return
     chosen = chance.sample(held, chance.randrange(1, len(held) + 1))
-    positions = {
-        number: position
-        for position in positions_of(member.deliveries)
-        for number in [number_at(member, position)]
-    }
+    positions = positions_by_number(member)
     if chance.random() < 0.6:
         for key, number in chosen:
             del watcher.holders[key][number]
@@ -347,13 +344,9 @@ async def act(chance: random.Random, watcher: Watcher, name: str) -> None:
         )
 
 
-def number_at(member: Subscriber, position: MessagePosition) -> int:
-    for delivery in member.deliveries:
-        if (delivery.ledger_id, delivery.entry_id) == (position.ledger_id, position.entry_id):
-            payloads = positions_of([delivery])
-            if position in payloads:
-                return Watcher.messages(delivery)[payloads.index(position)][1]
-    raise AssertionError("not delivered")
+def positions_by_number(member: Subscriber) -> dict[int, MessagePosition]:
+    numbers = [number for delivery in member.deliveries for _, number in Watcher.messages(delivery)]
+    return dict(zip(numbers, positions_of(member.deliveries), strict=True))
 
 
 async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -> None:
@@ -376,7 +369,7 @@ async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -
                 if holder == name
             ]
             if mine:
-                at = {number_at(member, one): one for one in positions_of(member.deliveries)}
+                at = positions_by_number(member)
                 for key, number in mine:
                     del watcher.holders[key][number]
                     watcher.settled.add(number)

@@ -105,7 +105,7 @@ async def a_life(
                 kill(consumer)
 
         working = asyncio.create_task(work_until_killed())
-        await eventually(lambda: working.done() or all_settled(broker))
+        await eventually(lambda: working.done() or all_settled(broker), pause_s=0.005)
         if working.cancel():
             await asyncio.wait([working])
             return False

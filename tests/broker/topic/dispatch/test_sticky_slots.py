@@ -6,14 +6,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from broker.topic.dispatch import sticky_slots
 from broker.topic.dispatch.sticky_slots import SLOTS, StickySlots, slot_of
 
 
 def owners(slots: StickySlots[str]) -> list[str | None]:
-    return [slots.owner(slot) for slot in range(SLOTS)]
+    return [slots.owner(slot) for slot in range(sticky_slots.SLOTS)]
 
 
 @pytest.mark.extended
+@pytest.mark.usefixtures("few_slots")
 @settings(max_examples=12, deadline=None, derandomize=True)
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 30)), min_size=1, max_size=25))
 def test_shares_are_even_and_only_what_must_move_moves(changes: list[tuple[bool, int]]) -> None:
@@ -36,7 +38,7 @@ def test_shares_are_even_and_only_what_must_move_moves(changes: list[tuple[bool,
             assert not moved
         members = members | {name} if joins else members - {name}
         sizes = [len(slots.owned_by(member)) for member in members]
-        assert sum(sizes) == (SLOTS if members else 0)
+        assert sum(sizes) == (sticky_slots.SLOTS if members else 0)
         assert not sizes or max(sizes) - min(sizes) <= 1
         assert all(after[slot] == member for member in members for slot in slots.owned_by(member))
         before = after

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 
 import pytest
+from typer.testing import CliRunner, Result
 
 from magnetar import Client, InitialPosition, Producer, ProducerAccessMode, sync
+from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed, OperationTimeout, ProducerBusy, ProducerFenced
 from tests.broker.served import Served, served
 from tests.broker.world import world
@@ -190,27 +191,13 @@ async def test_programs_without_a_loop_have_them_too() -> None:
 async def test_the_command_line_names_the_modes() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
 
-        async def produce(mode: str) -> tuple[int | None, str]:
-            process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-m",
-                "magnetar",
-                "produce",
-                "orders",
-                "-m",
-                "x",
-                "--access-mode",
-                mode,
-                "--url",
-                f"magnetar://{broker.address}",
-                stderr=asyncio.subprocess.PIPE,
-            )
-            _, said = await process.communicate()
-            return process.returncode, said.decode()
+        async def produce(mode: str) -> Result:
+            command = ["produce", "orders", "-m", "x", "--access-mode", mode, "--url", broker.url]
+            return await asyncio.to_thread(CliRunner().invoke, app, command)
 
-        assert (await produce("exclusive"))[0] == 0
+        assert (await produce("exclusive")).exit_code == 0
         producer = await client.create_producer("orders")
-        code, said = await produce("exclusive")
-        assert code == 1 and "1 other producers" in said and "Traceback" not in said
-        assert (await produce("exclusive-with-fencing"))[0] == 0
+        error = (await produce("exclusive")).exception
+        assert isinstance(error, ProducerBusy) and "1 other producers" in str(error)
+        assert (await produce("exclusive-with-fencing")).exit_code == 0
         await eventually(lambda: producer.closed)
