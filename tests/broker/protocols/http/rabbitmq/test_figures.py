@@ -12,7 +12,7 @@ from broker.service.health import BrokerHealth
 from magnetar.errors import AlreadyClosed, ConnectionFailed
 from tests.broker.protocols.amqp.conftest import Inbox, process_events_until, publish
 from tests.broker.protocols.http.rabbitmq.conftest import ours
-from tests.broker.protocols.pulsar import cluster as waiting
+from tests.support.waiting import eventually_blocking
 
 COUNTS = ("messages", "messages_ready", "messages_unacknowledged", "consumers")
 
@@ -88,7 +88,7 @@ def test_a_list_has_the_depth_of_unloaded_queues_and_loads_none(api, admin, clus
     cluster.run(close_links_as_idle())
     for topic in topics:
         admin.topics.unload(topic)
-    waiting.until(lambda: known() == len(topics))
+    eventually_blocking(lambda: known() == len(topics))
 
     assert [one["messages"] for one in api.get("queues/@")] == [1, 0, 2]
     assert not any(node.broker.registry.get(one) for node in cluster.nodes for one in topics)

@@ -7,7 +7,7 @@ from pika.exceptions import ConnectionClosedByBroker
 
 from tests.broker.protocols.amqp.conftest import process_events_until
 from tests.broker.protocols.http.rabbitmq.conftest import ours
-from tests.broker.protocols.pulsar import cluster as waiting
+from tests.support.waiting import eventually_blocking
 
 DURABLE = {"durable": True}
 
@@ -76,7 +76,7 @@ def test_policies_and_the_default_type_apply_to_queues(api):
     assert api.get("operator-policies/@/o")["definition"] == {"max-length": 3}
     columns = "type,policy,operator_policy,effective_policy_definition"
     expected = dict(zip(columns.split(","), ["quorum", "p", "o", {"max-length": 3}], strict=True))
-    waiting.until(lambda: api.get(f"queues/@/q?columns={columns}") == expected)
+    eventually_blocking(lambda: api.get(f"queues/@/q?columns={columns}") == expected)
     assert [api("DELETE", "policies/@/p").status for _ in range(2)] == [204, 404]
 
 
