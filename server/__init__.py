@@ -6,7 +6,8 @@ Only the command line imports this package. The servers' options are defined in
 
 Modules, in reading order:
 
-- `parts`: starts each kind of server; read `serve_standalone` first for an overview
+- `parts`: starts a broker or a standalone server; read `serve_standalone` first for an overview
+- `storage_parts`: starts a bookie or a metadata server
 - `process`: the event loop, signals and exit of a process
 - `garbage_collection`: when a process collects garbage
 - `memory_limit`: the default memory budget, from the limit of the container

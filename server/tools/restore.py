@@ -40,8 +40,9 @@ from metadata.store import MetadataStore
 from metadata.tenants import PolicyRepository
 from server.folder_identity import renew_identity
 from server.object_stores import ObjectStores
-from server.parts import STANDALONE_POLICIES, data_folder, running_only_bookie
+from server.parts import STANDALONE_POLICIES
 from server.process import end_process
+from server.storage_parts import data_folder, running_only_bookie
 from server.tools.connection import Cluster, connected, connected_to, objects_of
 from server.tools.restore_plan import RestorePlan, Target, listed
 from server.tools.stored_backups import chosen_backup, repository_of

@@ -19,7 +19,7 @@ from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.restorations import Restorations
-from server.parts import Bookie, _running_bookie
+from server.storage_parts import Bookie, _running_bookie
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import request
 from tests.support.waiting import eventually

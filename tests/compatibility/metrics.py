@@ -8,10 +8,10 @@ from pathlib import Path
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 
-import server.parts as parts
 from demo.ports import free_port
 from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
+from server import parts, storage_parts
 from server.cluster_commands import initialize_metadata
 from server.security import Security
 from tests.broker.protocols.kafka.raw import connected
@@ -27,13 +27,13 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
     url = f"served://{addresses[0]}"
     async with AsyncExitStack() as cluster:
         enter = cluster.enter_async_context
-        await enter(parts.serve_metadata(folder / "metadata", addresses[0], addresses[1]))
+        await enter(storage_parts.serve_metadata(folder / "metadata", addresses[0], addresses[1]))
         await initialize_metadata(
             url, Security(), ["ensemble_size=1", "write_quorum=1", "ack_quorum=1"]
         )
         await enter(
-            parts.serve_bookie(
-                parts.Bookie(url, 6.0, folder / "bookie", addresses[2], addresses[3])
+            storage_parts.serve_bookie(
+                storage_parts.Bookie(url, 6.0, folder / "bookie", addresses[2], addresses[3])
             )
         )
         kafka = Address(LOOPBACK, free_port())

@@ -10,8 +10,8 @@ import pytest
 
 from bookie.identity import COOKIE_NAME, Cookie
 from metadata.embedded.store import EmbeddedStore
-from server.parts import _bookie_id
 from server.process import raise_file_limit
+from server.storage_parts import _bookie_id
 from tests.bookie.memory_disk import MemoryDisk
 
 

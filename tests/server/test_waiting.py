@@ -12,7 +12,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
-from server import parts, waiting
+from server import parts, storage_parts, waiting
 from server.security import Security
 from tests.support.waiting import eventually
 
@@ -53,7 +53,9 @@ def http():
 def server(request, tmp_path, http):
     if request.param == "broker":
         return parts.serve_broker(parts.Broker("zk://unused", 1, ANY_PORT, http))
-    return parts.serve_bookie(parts.Bookie("zk://unused", 1, tmp_path, ANY_PORT, http))
+    return storage_parts.serve_bookie(
+        storage_parts.Bookie("zk://unused", 1, tmp_path, ANY_PORT, http)
+    )
 
 
 async def get(address, path):

@@ -1,4 +1,4 @@
-"""The options of the server commands. `server.parts` implements the servers.
+"""The options of the server commands. The package `server` implements the servers.
 
 The server packages are imported only when a server command runs. That keeps `magnetar --help` fast.
 It also avoids name clashes with an application's own `broker` or `server` module.
@@ -312,8 +312,8 @@ def serve_metadata_command(
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import listening_host
-    from server.parts import serve_metadata
     from server.process import run
+    from server.storage_parts import serve_metadata
 
     host = listening_host(host)
     values = _set_values(context, "metadata", changes)
@@ -348,8 +348,8 @@ def bookie(
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
     from server.advertised import advertised_address, listening_host
-    from server.parts import Bookie, serve_bookie
     from server.process import run
+    from server.storage_parts import Bookie, serve_bookie
 
     host = listening_host(host)
     settings = Bookie(
