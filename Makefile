@@ -66,7 +66,7 @@ test: $(installed) ## Run what every change must pass: style, types, architectur
 	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
-	@$(python) -m pytest -n 3 -m "extended and not slow"
+	@$(python) -m pytest -n 5 $(by_file) --durations 15 -m "extended and not slow"
 
 test-compose: bytecode ## Run the README's cluster in your Docker engine, kill its brokers, and scale it
 	@docker info >/dev/null || { echo "no Docker engine responds; start one, or see scripts/private-engine" >&2; exit 1; }

@@ -3,30 +3,34 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 
 import pytest
+from typer.testing import CliRunner
 
-from tests.documented_programs import run, url
+from magnetar.cli.app import app
+from tests.documented_programs import url
 
 pytestmark = pytest.mark.extended
 
-MAGNETAR = (sys.executable, "-m", "magnetar")
 
 __all__ = ["url"]
 
 
-def dead(topic: str, url: str, *messages: str) -> None:
-    """Put messages with the marks of dead letters there, and begin the redrive subscription."""
-    run(*MAGNETAR, "produce", topic, "-f", "-", url=url, given="\n".join(messages) + "\n")
+def invoke(*arguments: str, url: str):
+    return CliRunner().invoke(app, [*arguments, "--url", url], catch_exceptions=False)
+
+
+def run(*arguments: str, url: str) -> str:
+    done = invoke(*arguments, url=url)
+    assert done.exit_code == 0, done.stderr
+    return done.stdout
 
 
 def marked(where: str, url: str, message: str, **marks: str) -> None:
     options = [
         part for name, value in marks.items() for part in ("-p", f"dead_letter.{name}={value}")
     ]
-    run(*MAGNETAR, "produce", where, "-m", message, *options, url=url)
+    run("produce", where, "-m", message, *options, url=url)
 
 
 def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
@@ -51,20 +55,19 @@ def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
         reason="timeout",
         failed_at_ms="1700000000000",
     )
-    none = run(*MAGNETAR, "dlq", "redrive", dead_topic, "--filter", "tag = 'x'", url=url)
+    none = run("dlq", "redrive", dead_topic, "--filter", "tag = 'x'", url=url)
     assert none == ""  # and now the subscription that keeps them is there
 
-    rows = json.loads(run(*MAGNETAR, "dlq", "list", dead_topic, "--json", url=url))
+    rows = json.loads(run("dlq", "list", dead_topic, "--json", url=url))
     assert [(row["topic"], row["attempts"], row["reason"]) for row in rows] == [
         ("cli-orders", 3, "no such customer"),
         ("cli-orders", 3, "timeout"),
     ]
-    shown = run(*MAGNETAR, "dlq", "peek", dead_topic, "-n", "1", url=url)
+    shown = run("dlq", "peek", dead_topic, "-n", "1", url=url)
     assert "dead_letter.reason: no such customer" in shown and "  first" in shown
 
     moved = json.loads(
         run(
-            *MAGNETAR,
             "dlq",
             "redrive",
             dead_topic,
@@ -75,45 +78,35 @@ def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
         )
     )
     assert moved == [{"moved": 1, "topic": "persistent://public/default/cli-orders"}]
-    printed = run(*MAGNETAR, "consume", "cli-orders", "-s", "s", "-n", "1", url=url)
+    printed = run("consume", "cli-orders", "-s", "s", "-n", "1", url=url)
     assert printed == "second\n"
-    assert "first" in run(*MAGNETAR, "dlq", "peek", dead_topic, url=url)
+    assert "first" in run("dlq", "peek", dead_topic, url=url)
 
 
 def test_a_dead_letter_of_a_senseless_time_is_listed(url: str) -> None:
     marked("cli-far-dead", url, "one", topic="cli-far", subscription="s", failed_at_ms="9" * 18)
-    run(*MAGNETAR, "dlq", "redrive", "cli-far-dead", "--filter", "tag = 'x'", url=url)
+    run("dlq", "redrive", "cli-far-dead", "--filter", "tag = 'x'", url=url)
 
-    rows = json.loads(run(*MAGNETAR, "dlq", "list", "cli-far-dead", "--json", url=url))
+    rows = json.loads(run("dlq", "list", "cli-far-dead", "--json", url=url))
 
     assert [row["failed_at"] for row in rows] == ["9" * 18 + " ms"]
 
 
 def test_that_there_are_no_dead_letters_is_told(url: str) -> None:
     marked("cli-none-dead", url, "one", topic="cli-none", subscription="s")
-    run(*MAGNETAR, "dlq", "redrive", "cli-none-dead", url=url)
+    run("dlq", "redrive", "cli-none-dead", url=url)
 
     for verb in ("list", "peek"):
-        done = subprocess.run(
-            [*MAGNETAR, "dlq", verb, "cli-none-dead", "--url", url],
-            capture_output=True,
-            text=True,
-            timeout=60,
-        )
-        assert (done.returncode, done.stdout, done.stderr) == (0, "", "no dead letters\n"), verb
+        done = invoke("dlq", verb, "cli-none-dead", url=url)
+        assert (done.exit_code, done.stdout, done.stderr) == (0, "", "no dead letters\n"), verb
 
 
 def test_what_cannot_go_back_is_told(url: str) -> None:
-    dead("cli-lost", url, "one", "two")
+    run("produce", "cli-lost", "-m", "one", "-m", "two", url=url)
 
-    done = subprocess.run(
-        [*MAGNETAR, "dlq", "redrive", "cli-lost", "--url", url],
-        capture_output=True,
-        text=True,
-        timeout=60,
-    )
+    done = invoke("dlq", "redrive", "cli-lost", url=url)
 
-    assert done.returncode == 0
+    assert done.exit_code == 0
     assert "2 remain: have no original topic; name a topic with --to" in done.stderr
-    run(*MAGNETAR, "dlq", "redrive", "cli-lost", "--to", "cli-found", url=url)
-    assert run(*MAGNETAR, "consume", "cli-found", "-s", "s", "-n", "2", url=url) == "one\ntwo\n"
+    run("dlq", "redrive", "cli-lost", "--to", "cli-found", url=url)
+    assert run("consume", "cli-found", "-s", "s", "-n", "2", url=url) == "one\ntwo\n"

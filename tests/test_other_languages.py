@@ -6,6 +6,7 @@ import asyncio
 import os
 import re
 import subprocess
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -50,6 +51,12 @@ def prepare(language: str, folder: Path) -> str:
     return command
 
 
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProcessCluster(tmp_path_factory.mktemp("cluster"), brokers=3) as cluster:
+        yield cluster
+
+
 @pytest.mark.parametrize(
     "language",
     [
@@ -58,13 +65,14 @@ def prepare(language: str, folder: Path) -> str:
         pytest.param("Node", marks=needs("node", "npm")),
     ],
 )
-def test_a_program_exchanges_messages_with_the_sdk_although_the_owner_is_killed(language, tmp_path):
+def test_a_program_exchanges_messages_with_the_sdk_although_the_owner_is_killed(
+    language, cluster, tmp_path
+):
     (folder := tmp_path / "program").mkdir()
     command = prepare(language, folder)
-    with (
-        ProcessCluster(tmp_path / "cluster", brokers=3) as cluster,
-        Client(cluster.service_url) as client,
-    ):
+    with ExitStack() as cleanup, Client(cluster.service_url) as client:
+        admin = cleanup.enter_context(Client(cluster.service_url)).admin
+        cleanup.callback(admin.topics.delete, TOPIC, force=True)
         consumer, producer = client.subscribe(TOPIC, "python"), client.create_producer(TOPIC)
         owner = asyncio.run(cluster.owner_of(TOPIC))
         other = next(name for name in cluster.broker_names if name != owner)
@@ -76,6 +84,7 @@ def test_a_program_exchanges_messages_with_the_sdk_although_the_owner_is_killed(
             assert asyncio.run(cluster.owner_of(TOPIC)) == owner
             if text == "after the kill":
                 cluster.kill(owner)
+                cleanup.callback(cluster.restart, owner)
 
             printed = shell(command, folder)
 

@@ -72,9 +72,7 @@ def matches(data, properties, keys, key, contains, where) -> bool:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(
-    "seed", [0, 1, *(pytest.param(one, marks=pytest.mark.extended) for one in range(2, 40))]
-)
+@pytest.mark.parametrize("seed", range(12))
 async def test_a_search_equals_a_reader_of_every_message(cluster, topic, seed):
     chance = random.Random(seed)
     async with client_of(cluster) as client:

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from broker.settings import AuthenticationLimits
+from broker.settings import AuthenticationLimits, BrokerLimits
 from magnetar import AuthenticationToken
 from tests.broker.access.guarded import KEY, SECRET, access
 from tests.broker.protocols.pulsar.cluster import running_cluster
@@ -23,15 +23,17 @@ EXCEPTION_PATIENCE_S = 1
 the exception is obsolete."""
 
 
-@pytest.fixture(scope="module")
-def check(tmp_path_factory):
-    (secrets_key := tmp_path_factory.mktemp("ports") / "secrets.key").write_text("k" * 32)
+@pytest.fixture
+def check(tmp_path):
+    """Start a cluster per rule. In a shared one, each change would revisit all earlier topics."""
+    (secrets_key := tmp_path / "secrets.key").write_text("k" * 32)
     ports = dict.fromkeys(("kafka_port", "amqp_port", "mqtt_port", "rocketmq_port"), 0)
     settings = access(limits=AuthenticationLimits(timeout_s=60), secrets_key=str(secrets_key))
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CLUSTER_KEY", SECRET)
         patch.setattr("broker.access.reauthorization.CHECK_INTERVAL_S", 0.1)
-        with running_cluster(access=settings, **ports) as cluster:
+        timers = BrokerLimits(maintenance_interval_s=1)  # it checks the age of backlogs
+        with running_cluster(access=settings, limits=timers, **ports) as cluster:
             root = cluster.sdk_client(authentication=AuthenticationToken(KEY.sign({"sub": "root"})))
 
             def run(name: str, port: str) -> None:

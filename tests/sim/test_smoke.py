@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import os
+import io
+import multiprocessing
 import re
-import subprocess
-import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, redirect_stdout
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from tests.sim.config import draw
 from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT
+from tests.sim.run import main
 
 ONCE_FAILED = (
     (305221181, "cluster"),  # a topic with a full memtable is fenced while it loads
@@ -39,34 +41,37 @@ ONCE_FAILED = (
 )
 
 
-def run_seeds(*arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = dict(
-        os.environ, PYTHONHASHSEED="0", PYTHONPATH=f"{ROOT}{os.pathsep}{Path(ROOT, 'client')}"
-    )
-    return subprocess.run(
-        [sys.executable, "-m", "tests.sim.run", "--jobs", "1", "--digest", *arguments],
-        cwd=ROOT,
-        env=environment,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+def _digests(arguments: tuple[str, ...]) -> list[str]:
+    with redirect_stdout(io.StringIO()) as output:
+        status = main(["--jobs", "1", "--digest", *arguments])
+    assert status == 0, output.getvalue()
+    return re.findall(r"^seed \d+ .* trace \S+$", output.getvalue(), re.MULTILINE)
+
+
+@contextmanager
+def simulator() -> Iterator[Callable[..., list[str]]]:
+    """Start a process, and yield a function that runs seeds in it and returns their digests."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONHASHSEED", "0")
+        pool = multiprocessing.get_context("spawn").Pool(1)
+    with pool:
+        yield lambda *arguments: pool.apply(_digests, [arguments])
+
+
+@pytest.fixture(scope="module")
+def run_seeds():
+    with simulator() as run:
+        yield run
 
 
 @pytest.mark.timeout(400)
-@pytest.mark.parametrize(
-    ("seeds", "repeated"), [(3, 1), pytest.param(12, 4, marks=pytest.mark.extended)]
-)
 @pytest.mark.extended
-def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repeated: int) -> None:
-    first = run_seeds("--seeds", str(seeds), "--seed", "1")
-    assert first.returncode == 0, first.stdout + first.stderr
-    digests = re.findall(r"^seed \d+ .* trace \S+$", first.stdout, re.MULTILINE)
-    assert len(digests) == seeds
+def test_seeds_are_clean_and_repeat_exactly_in_another_process(run_seeds) -> None:
+    digests = run_seeds("--seeds", "12", "--seed", "1")
+    assert len(digests) == 12
 
-    again = run_seeds("--seeds", str(repeated), "--seed", "1")
-
-    assert re.findall(r"^seed \d+ .* trace \S+$", again.stdout, re.MULTILINE) == digests[:repeated]
+    with simulator() as run_again:
+        assert run_again("--seeds", "4", "--seed", "1") == digests[:4]
 
 
 @pytest.mark.timeout(200)
@@ -79,20 +84,19 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process(seeds: int, repea
         pytest.param(76, "mqtt_exchange", marks=pytest.mark.extended),
     ],
 )
-def test_a_seed_of_a_workload_is_clean(seed: int, workload: str) -> None:
-    run = run_seeds("--seeds", "1", "--seed", str(seed))
+def test_a_seed_of_a_workload_is_clean(run_seeds, seed: int, workload: str) -> None:
+    [digest] = run_seeds("--seeds", "1", "--seed", str(seed))
 
-    assert run.returncode == 0, run.stdout + run.stderr
-    assert f"seed {seed} {workload} trace" in run.stdout
+    assert digest.startswith(f"seed {seed} {workload} trace")
 
 
 @pytest.mark.extended
 @pytest.mark.timeout(200)
 @pytest.mark.parametrize(("seed", "workload"), ONCE_FAILED)
-def test_a_seed_that_once_failed_is_clean(seed: int, workload: str) -> None:
-    run = run_seeds("--seeds", "1", "--seed", str(seed), "--workload", workload)
+def test_a_seed_that_once_failed_is_clean(run_seeds, seed: int, workload: str) -> None:
+    [digest] = run_seeds("--seeds", "1", "--seed", str(seed), "--workload", workload)
 
-    assert run.returncode == 0, run.stdout + run.stderr
+    assert digest.startswith(f"seed {seed} {workload} trace")
 
 
 def test_many_seeds_have_long_stripes_and_some_of_those_a_slow_bookie() -> None:
