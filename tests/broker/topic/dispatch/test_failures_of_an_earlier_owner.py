@@ -232,3 +232,5 @@ async def test_what_fails_while_something_is_written_is_written_next(
         await settle()
 
         assert written[1:] == [Redelivered("s", (RedeliveryCount(0, 0b01, 1, 0, 0, "no", True),))]
+        monkeypatch.undo()
+        waiting.pop()(None)  # or the shutdown would wait for this write
