@@ -30,7 +30,7 @@ async def picture_after(seconds: float) -> bytes:
         (console,) = re.findall(r"The console is at (\S+)", guide.decode())
         await asyncio.sleep(seconds)
         async with chromium() as browser:
-            await browser.emulate("setScrollbarsHidden", hidden=True)
+            await browser.devtools("Emulation.setScrollbarsHidden", hidden=True)
             await browser.look(WIDTH, 900, "light")
             await browser.open(f"{console}/?minutes={CHART_MINUTES}")
             await browser.look(WIDTH, await browser.run(BOTTOM_OF_CHARTS), "light")

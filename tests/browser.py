@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
+import json
 import os
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import subprocess
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -15,9 +17,24 @@ import aiohttp
 from demo.ports import free_port
 
 AXE = Path(__file__).resolve().parent.parent / ".cache/axe.js"
+COSTLY_FEATURES = (
+    "BackForwardCache",
+    "InitialWebUI",
+    "PreloadTopChromeWebUI",
+    "RenderDocument",
+    "SpareRendererForSitePerProcess",
+    "WebUIOmniboxAimPopup",
+    "WebUIOmniboxFullPopup",
+    "WebUIOmniboxPopup",
+    "WebUIReloadButton",
+)
+"""These start more renderers, or draw parts of a window that nobody sees."""
 FLAGS = [
     "--headless",
     "--disable-gpu",
+    "--disable-software-rasterizer",
+    "--disable-extensions",
+    f"--disable-features={','.join(COSTLY_FEATURES)}",
     "--disable-quic",
     "--disable-dev-shm-usage",
     "--disable-background-networking",
@@ -26,6 +43,15 @@ FLAGS = [
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
     *(["--no-sandbox"] if os.geteuid() == 0 else []),
 ]
+CHECK_ACCESSIBILITY = """
+if (!window.axe) loadAxe();
+const isDark = matchMedia("(prefers-color-scheme: dark)").matches;
+const state = [innerWidth, isDark, document.documentElement.outerHTML].join();
+if (window.lastCheck?.state !== state) {
+  window.lastCheck = {state, result: axe.run({resultTypes: ["violations"], preload: false})};
+}
+return lastCheck.result.then(result => result.violations);
+"""
 
 
 class Browser:
@@ -73,19 +99,27 @@ class Browser:
     async def text(self) -> str:
         return await self.run("return document.body.innerText")
 
-    async def emulate(self, command: str, **parameters: object) -> None:
-        await self.post("/goog/cdp/execute", cmd=f"Emulation.{command}", params=parameters)
+    async def devtools(self, command: str, **parameters: object) -> None:
+        await self.post("/goog/cdp/execute", cmd=command, params=parameters)
+
+    async def reset(self) -> None:
+        """Leave the page, and forget its storage, all cookies and all errors."""
+        await self.run("if (location.protocol === 'http:') localStorage.clear()")
+        await self.open("about:blank")
+        await self.devtools("Network.clearBrowserCookies")
+        await self.script_errors()
 
     async def look(self, width: int, height: int, scheme: str) -> None:
-        await self.emulate(
-            "setDeviceMetricsOverride",
+        await self.devtools(
+            "Emulation.setDeviceMetricsOverride",
             width=width,
             height=height,
             deviceScaleFactor=1,
             mobile=False,
         )
-        await self.emulate(
-            "setEmulatedMedia", features=[{"name": "prefers-color-scheme", "value": scheme}]
+        await self.devtools(
+            "Emulation.setEmulatedMedia",
+            features=[{"name": "prefers-color-scheme", "value": scheme}],
         )
 
     async def screenshot(self) -> bytes:
@@ -103,10 +137,7 @@ class Browser:
 
     async def accessibility_problems(self) -> list[str]:
         """Return axe-core's serious and critical findings for the current page."""
-        await self.run(f"if (!window.axe) {{ {AXE.read_text()} }}")
-        found = await self.run(
-            "return axe.run({resultTypes: ['violations'], preload: false}).then(r => r.violations)"
-        )
+        found = await self.run(CHECK_ACCESSIBILITY)
         return [
             f"{one['id']}: {node['html']}: {node['failureSummary']}"
             for one in found
@@ -116,30 +147,53 @@ class Browser:
 
 
 @asynccontextmanager
-async def chromium() -> AsyncIterator[Browser]:
+async def connected(url: str) -> AsyncIterator[Browser]:
+    async with aiohttp.ClientSession() as http:
+        yield Browser(http, url)
+
+
+def _call_driver(port: int, method: str, path: str, **body: object) -> Any:
+    with closing(HTTPConnection("127.0.0.1", port)) as connection:
+        connection.request(method, path, json.dumps(body))
+        reply = connection.getresponse()
+        value = json.load(reply)["value"]
+    assert reply.status == 200, value
+    return value
+
+
+@contextmanager
+def chromium_session() -> Iterator[str]:
+    """Run a browser that belongs to no event loop, and yield the URL for `connected`."""
     port = free_port()
-    driver = await asyncio.create_subprocess_exec(
-        "chromedriver", f"--port={port}", stdout=asyncio.subprocess.PIPE
-    )
-    try:
-        await driver.stdout.readuntil(b"started successfully")
-        async with aiohttp.ClientSession() as http:
-            made = Browser(http, f"http://127.0.0.1:{port}/session")
-            session = await made.post(
-                "",
-                capabilities={
-                    "alwaysMatch": {
-                        "goog:chromeOptions": {"args": FLAGS},
-                        "goog:loggingPrefs": {"browser": "ALL"},
-                        "timeouts": {"implicit": 30_000},
-                    }
-                },
-            )
-            made.url += f"/{session['sessionId']}"
+    wanted = {
+        "goog:chromeOptions": {"args": FLAGS},
+        "goog:loggingPrefs": {"browser": "ALL"},
+        "timeouts": {"implicit": 30_000},
+    }
+    with subprocess.Popen(["chromedriver", f"--port={port}"], stdout=subprocess.PIPE) as driver:
+        try:
+            assert any(b"started successfully" in line for line in driver.stdout)
+            session = _call_driver(port, "POST", "/session", capabilities={"alwaysMatch": wanted})
+            path = f"/session/{session['sessionId']}"
             try:
-                yield made
+                if AXE.exists():
+                    # Chromium compiles such a script once, and not again for each page.
+                    _call_driver(
+                        port,
+                        "POST",
+                        f"{path}/goog/cdp/execute",
+                        cmd="Page.addScriptToEvaluateOnNewDocument",
+                        params={"source": f"window.loadAxe = () => {{ {AXE.read_text()} }}"},
+                    )
+                yield f"http://127.0.0.1:{port}{path}"
             finally:
-                (await http.delete(made.url)).close()
-    finally:
-        driver.terminate()
-        await driver.communicate()
+                _call_driver(port, "DELETE", path)
+        finally:
+            driver.terminate()
+
+
+@asynccontextmanager
+async def chromium() -> AsyncIterator[Browser]:
+    with chromium_session() as url:
+        async with connected(url) as browser:
+            yield browser

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import cache
 from importlib.resources import files
 from itertools import islice
 from typing import Final
@@ -81,6 +82,12 @@ class Templates:
 
     def render(self, name: str, values: Mapping[str, object]) -> str:
         return self._environment.get_template(f"{name}.html").render({**_DEFAULTS, **values})
+
+
+@cache
+def shared_templates(static_version: str) -> Templates:
+    """Return the templates of this process, so that its brokers compile each page once."""
+    return Templates(static_version)
 
 
 def _shortened(value: object) -> object:

@@ -50,7 +50,7 @@ from broker.protocols.http.console.pages import (
     transaction_pages,
     user_pages,
 )
-from broker.protocols.http.console.rendering import Templates
+from broker.protocols.http.console.rendering import Templates, shared_templates
 from broker.protocols.http.console.session import SessionCookies
 from broker.protocols.http.credentials import principal_of
 from broker.protocols.http.statuses import status_of
@@ -111,7 +111,7 @@ class Console:
         self._keys = keys
         folder = files(__package__) / "static"
         self._static = {name: (folder / name).read_bytes() for name in STATIC}
-        self._templates = Templates(f"{crc32(b''.join(self._static.values())):x}")
+        self._templates = shared_templates(f"{crc32(b''.join(self._static.values())):x}")
 
     async def handle(self, request: web.Request, context: HandlerContext | None) -> web.Response:
         """Serve one request. `context` is None while the broker is starting."""

@@ -1,23 +1,30 @@
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import World, in_process
-from tests.browser import AXE, chromium
+from tests.browser import AXE, chromium_session, connected
 from tests.programs import skip_for
 
 
-@pytest.fixture
-async def user() -> AsyncIterator[User]:
+@pytest.fixture(scope="session")
+def browser_url() -> Iterator[str]:
     if not AXE.exists():
         skip_for("axe-core")
-    async with chromium() as browser:
+    with chromium_session() as url:
+        yield url
+
+
+@pytest.fixture
+async def user(browser_url: str) -> AsyncIterator[User]:
+    async with connected(browser_url) as browser:
         await browser.look(1280, 900, "light")
         yield User(browser)
+        await browser.reset()
 
 
 @pytest.fixture

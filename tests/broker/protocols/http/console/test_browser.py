@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-from pathlib import Path
-
 import pytest
 
 from broker.protocols.http.console.page import url
@@ -13,7 +10,6 @@ from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import (
     PASSWORD,
     World,
-    in_processes,
     namespace_of,
     tenant_of,
 )
@@ -225,14 +221,24 @@ async def test_the_other_pages_are_accessible_in_the_dark_on_a_phone(
 
 
 @extended
-async def test_killed_servers_appear_without_a_reload(tmp_path: Path, user: User) -> None:
-    async with in_processes(tmp_path) as (world, cluster):
-        await user.sign_in(world, "root")
-        await user.follow("Brokers and bookies")
-        await user.sees("bookie-3 writable")
-        await user.mark_page()
-        await asyncio.to_thread(cluster.kill, "bookie-3")
-        await user.sees("bookie-3 down")
-        await asyncio.to_thread(cluster.kill, "broker-1")
-        await user.sees("The broker does not respond.")
-        assert not await user.has_reloaded()
+async def test_stopped_servers_appear_without_a_reload(world: World, user: User) -> None:
+    await user.sign_in(world, "root")
+    await user.follow("Brokers and bookies")
+    await user.sees("k3 writable")
+    await user.mark_page()
+    await world.cluster.stop("k3")
+    await user.sees("k3 down")
+    await world.cluster.stop("b1")
+    await user.sees("The broker does not respond.")
+    assert not await user.has_reloaded()
+
+
+@extended
+async def test_the_checks_notice_a_problem_that_appears_later(world: World, user: User) -> None:
+    await user.browser.open(world.consoles[0])
+    await user.sees("Sign in with a token")
+
+    await user.browser.run("document.body.append(document.createElement('button'))")
+
+    with pytest.raises(AssertionError, match="button-name"):
+        await user.sees("Sign in with a token")

@@ -12,6 +12,7 @@ from itertools import count
 from pathlib import Path
 
 import aiohttp
+from argon2 import PasswordHasher
 from yarl import URL
 
 from broker.access.rules import Resource
@@ -23,12 +24,12 @@ from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import NotOwner
 from magnetar.topic import TopicName
-from magnetar.users import hash_of
 from tests.broker.protocols.http.rest.world import enforced, token_of
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 PASSWORD = "sésame: open"
+CHEAP_HASH = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1).hash(PASSWORD)
 WAIT_MS = 30_000
 _numbers = count(1)
 
@@ -105,7 +106,7 @@ class Visitor:
             shown = await self.get(page, **query)
             return text in shown.text or shown.text
 
-        await eventually(has_text, True)
+        await eventually(has_text, True, pause_s=0.1)
         return shown
 
 
@@ -115,6 +116,7 @@ class World:
     client: Client
     nodes: Sequence[BrokerNode] = ()
     """The brokers, if they run in this process."""
+    cluster: InProcessCluster | None = None
 
     @asynccontextmanager
     async def visitor(self, role: str) -> AsyncIterator[Visitor]:
@@ -181,7 +183,7 @@ def _root(service_url: str) -> Client:
 @asynccontextmanager
 async def in_process(folder: Path, **settings: object) -> AsyncIterator[World]:
     """Run two brokers and three bookies in this process."""
-    (folder / "users").write_text(f"root:{hash_of(PASSWORD)}\n")
+    (folder / "users").write_text(f"root:{CHEAP_HASH}\n")
     access = replace(enforced(folder), users_file=str(folder / "users"))
     async with InProcessCluster(bookies=("k1", "k2", "k3")) as made, AsyncExitStack() as stack:
         nodes = [
@@ -190,15 +192,17 @@ async def in_process(folder: Path, **settings: object) -> AsyncIterator[World]:
         ]
         client = await stack.enter_async_context(_root(f"magnetar://{nodes[0].address}"))
         await client.admin.policies.set({"ensemble_size": 2, "write_quorum": 2, "ack_quorum": 2})
-        yield World([f"http://{one.admin_address}/console/" for one in nodes], client, nodes)
+        consoles = [f"http://{node.admin_address}/console/" for node in nodes]
+        yield World(consoles, client, nodes, made)
 
 
 @asynccontextmanager
 async def in_processes(folder: Path) -> AsyncIterator[tuple[World, ProcessCluster]]:
-    """Run two brokers and three bookies that a test can kill."""
+    """Run a bookie, and two brokers that a test can kill."""
     key = enforced(folder).token_key
     options = ["--access-control", "enforce", "--token-key", key, "--superuser", "root"]
-    with ProcessCluster(folder, broker_options=options) as cluster:
+    one_copy = {"ensemble_size": "1", "write_quorum": "1", "ack_quorum": "1"}
+    with ProcessCluster(folder, bookies=1, policies=one_copy, broker_options=options) as cluster:
         ports = [cluster.admin_ports[name] for name in cluster.broker_names]
         async with _root(cluster.service_url) as client:
             yield World([f"http://127.0.0.1:{port}/console/" for port in ports], client), cluster
