@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from collections import defaultdict
 from contextlib import contextmanager
 from pathlib import Path
 
+from tests.client.worker.conftest import read_all
 from tests.support.waiting import WaitTimeout, eventually_blocking
 
 LIMIT_S = 90
@@ -45,13 +47,27 @@ class Folder:
 
     def until(self, condition):
         try:
-            return eventually_blocking(condition, timeout_s=LIMIT_S)
+            return eventually_blocking(condition, timeout_s=LIMIT_S, pause_s=0.05)
         except WaitTimeout as timeout:
             timeout.add_note(self.log)
             raise
 
 
-def fill(client, topic, count):
+def fill(client, topic, count, first=0):
     with client.create_producer(topic) as producer:
-        for number in range(count):
+        for number in range(first, first + count):
             producer.send_async(b"%d" % number, partition_key=str(number % 20))
+
+
+def by_key(client, topic):
+    found = defaultdict(list)
+    for one in read_all(client, topic):
+        found[one.partition_key].append(int(one.data))
+    return found
+
+
+def expected(count, without=()):
+    return {
+        str(key): [one for one in range(key, count, 20) if one not in without]
+        for key in range(min(count, 20))
+    }

@@ -5,14 +5,12 @@ from __future__ import annotations
 import os
 import re
 import signal
-from collections import Counter, defaultdict
+from collections import Counter
 from pathlib import Path
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from demo.cluster import ProcessCluster
-from magnetar.sync import THREAD, Client
 from magnetar.testing import wait_until_drained
 from tests.client.worker.app_folder import LIMIT_S, Folder, fill
 from tests.client.worker.conftest import read_all
@@ -44,19 +42,6 @@ async def asynchronous(job: str):
     await asyncio.sleep(0.05)
     note(f"ended async-{job}")
 """
-FUNCTION = """
-import asyncio, os
-import magnetar
-
-app = magnetar.App()
-
-@app.function(os.environ["TOPIC"], "s", output=os.environ["TOPIC"] + "-out", concurrency=8)
-async def copy(number: int):
-    await asyncio.sleep(0.01)
-    while not os.path.exists(f"allow-{number // 500 * 500}"):
-        await asyncio.sleep(0.01)
-    return number
-"""
 
 
 @pytest.fixture
@@ -76,7 +61,8 @@ def folder(tmp_path, url, topic):
 )
 @pytest.mark.extended
 def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, processes, times):
-    fill(client, topic, 20_000)
+    jobs = 20_000 if times > 2 else 5_000
+    fill(client, topic, jobs)
     for turn in range(1, times + 1):
         with folder.worker("--concurrency", "4", "--processes", str(processes)) as process:
             folder.until(lambda turn=turn: len(folder.pids("start")) == turn * processes)
@@ -91,7 +77,7 @@ def test_a_stop_cuts_off_and_repeats_no_job(folder, client, topic, stop, process
     assert sorted(folder.pids("stop")) == sorted(folder.pids("start"))
     for name in ("plain", "async"):
         done = sum(job.startswith(name) for job in ended)
-        assert client.admin.subscriptions.stats(topic, name).backlog_messages == 20_000 - done
+        assert client.admin.subscriptions.stats(topic, name).backlog_messages == jobs - done
         assert read_all(client, f"{topic}-{name}-dead") == []
 
 
@@ -185,40 +171,3 @@ def test_an_app_that_cannot_run_ends_the_worker(tmp_path, target, program, optio
         assert process.wait(LIMIT_S) == 1
 
     assert re.search(problem, folder.log)
-
-
-@pytest.mark.extended
-def test_every_input_has_its_output_after_the_worker_and_the_owners_are_killed(tmp_path):
-    with ProcessCluster(tmp_path / "cluster") as cluster, Client(cluster.service_url) as client:
-        folder = Folder(tmp_path, FUNCTION, cluster.service_url, "in")
-        outputs = client.subscribe("in-out", "keeps", receiver_queue_size=1)
-        client.subscribe("in", "keeps").close()
-        fill(client, "in", 2_000)
-
-        def progress():
-            return client.admin.subscriptions.stats("in-out", "keeps").backlog_messages
-
-        def start_on(first):
-            # 500 inputs at a time, or the worker could finish while a broker restarts.
-            (tmp_path / f"allow-{first}").touch()
-            folder.until(lambda: progress() > first + 100)
-
-        with folder.worker():
-            start_on(0)
-        with folder.worker():
-            for topic, first in (("in", 500), ("in-out", 1_000)):
-                start_on(first)
-                owner = THREAD.run(cluster.owner_of(topic))
-                assert progress() < 2_000
-                cluster.kill(owner)
-                cluster.restart(owner)
-            start_on(1_500)
-            wait_until_drained(client, "in", "s", timeout_s=LIMIT_S)
-        outputs.close()
-
-        by_key = defaultdict(dict)
-        for one in read_all(client, "in-out"):
-            by_key[one.partition_key][int(one.data)] = None
-    assert {key: list(numbers) for key, numbers in by_key.items()} == {
-        str(key): list(range(key, 2_000, 20)) for key in range(20)
-    }

@@ -3,47 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import signal
-from collections import Counter, defaultdict
+from collections import Counter
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import App, ConsumerType, DeadLetterPolicy, InitialPosition, Message, Output, Producer
 from magnetar.dead_letter import REASON
 from magnetar.errors import InvalidArgument, MagnetarError, MessageTooLarge, OperationTimeout
-from magnetar.sync import THREAD, Client
 from magnetar.testing import wait_until_drained
 from magnetar.transactions.transaction import Transaction
 from magnetar.worker.outputs import Publisher
 from tests.client.transactions.conftest import before_call
-from tests.client.worker.app_folder import LIMIT_S, Folder, fill
+from tests.client.worker.app_folder import Folder, by_key, expected, fill
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import drain
 from tests.support.waiting import eventually
 
-FUNCTION = """
-import asyncio, itertools, os, signal
-import magnetar
-
-app = magnetar.App()
-
-class Crash(magnetar.ConsumerInterceptor):
-    acknowledged = itertools.count(1)
-
-    def on_acknowledge(self, *_):
-        if next(self.acknowledged) == 100 and os.path.exists("crash"):
-            os.kill(os.getpid(), signal.SIGKILL)
-
-@app.function(
-    "in", "s", output="out", exactly_once=%r, transaction_timeout_s=3, concurrency=4,
-    interceptors=[Crash()],
-)
-async def twice(number: int):
-    await asyncio.sleep(0.02)
-    yield number
-    yield magnetar.Output(number, topic="other")
-"""
 POISON = """
 import os, signal
 import magnetar
@@ -59,20 +34,6 @@ async def copy(number: int):
         os.kill(os.getpid(), signal.SIGKILL)
     return number
 """
-
-
-def by_key(client, topic):
-    found = defaultdict(list)
-    for one in read_all(client, topic):
-        found[one.partition_key].append(int(one.data))
-    return found
-
-
-def expected(count, without=()):
-    return {
-        str(key): [one for one in range(key, count, 20) if one not in without]
-        for key in range(min(count, 20))
-    }
 
 
 def copying(topic, **options):
@@ -296,49 +257,3 @@ def test_an_input_that_kills_the_worker_is_the_only_dead_letter(tmp_path, url, c
 
     assert [one.data for one in read_all(client, f"{topic}-s-dead")] == [b"5"]
     folder.until(lambda: by_key(client, f"{topic}-out") == expected(60, [5]))
-
-
-@pytest.mark.extended
-@pytest.mark.timeout(400)
-@pytest.mark.parametrize("exactly_once", [True, False])
-def test_only_exactly_once_repeats_no_result_when_workers_and_brokers_are_killed(
-    tmp_path, exactly_once
-):
-    count = 3_000 if exactly_once else 300
-    with ProcessCluster(tmp_path / "cluster") as cluster, Client(cluster.service_url) as client:
-        folder = Folder(tmp_path, FUNCTION % exactly_once, cluster.service_url, "in")
-        client.admin.policies.set({"retention_minutes": -1, "consumer_return_ms": 500})
-        fill(client, "in", count)
-        client.admin.subscriptions.create("in", "s", InitialPosition.Earliest)
-
-        def backlog():
-            return client.admin.subscriptions.stats("in", "s").backlog_messages
-
-        def progress():
-            before = backlog()
-            assert folder.until(lambda: [left] if (left := backlog()) < before - 30 else []) != [0]
-
-        (tmp_path / "crash").touch()  # when results are stored, and their input not acknowledged
-        with folder.worker() as process:
-            assert process.wait(LIMIT_S) == -signal.SIGKILL
-        (tmp_path / "crash").unlink()
-        if exactly_once:
-            for _ in range(3):
-                with folder.worker():
-                    progress()
-            with folder.worker(), folder.worker():
-                for topic in ("in", "out"):
-                    progress()
-                    cluster.kill(owner := THREAD.run(cluster.owner_of(topic)))
-                    cluster.restart(owner)
-        with folder.worker():
-            wait_until_drained(client, "in", "s", timeout_s=LIMIT_S)
-
-        for topic in ("out", "other"):
-            with client.create_producer(topic) as producer:  # behind any open transaction
-                producer.send(b"0", partition_key="end")
-            folder.until(lambda topic=topic: "end" in by_key(client, topic))
-        results = [by_key(client, topic) for topic in ("out", "other")]
-
-    assert (results == 2 * [expected(count) | {"end": [0]}]) is exactly_once
-    assert {one for numbers in results[0].values() for one in numbers} == {*range(count)}
