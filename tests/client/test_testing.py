@@ -116,7 +116,7 @@ def test_the_order_service_passes_its_tests_outside_the_checkout(tmp_path):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("options", [[], ["--preload"]])
-def test_the_cookbooks_django_program_publishes_under_gunicorn(tmp_path, options):
+def test_the_cookbooks_django_program_publishes_under_gunicorn(tmp_path, url, options):
     page = (REPOSITORY / "docs/cookbook/web_applications.md").read_text()
     (tmp_path / "comments.py").write_text(re.findall(r"```python\n(.*?)```", page, re.S)[1])
 
@@ -126,7 +126,6 @@ def test_the_cookbooks_django_program_publishes_under_gunicorn(tmp_path, options
             return response.status
 
     with (
-        standalone() as url,
         Client(url) as client,
         socket.create_server(("127.0.0.1", 0)) as listener,
     ):

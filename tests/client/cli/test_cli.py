@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import typer
 
+from demo.ports import free_port
 from magnetar.cli.app import app, main
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -73,13 +74,22 @@ def test_a_setting_nobody_knows_is_refused_with_the_known_ones(tmp_path: Path) -
 
 
 @pytest.mark.extended
-def test_an_unreachable_server_is_one_clear_line_and_what_to_do() -> None:
-    done = run("produce", "t", "-m", "x", "--url", "magnetar://127.0.0.1:1")
+def test_an_unreachable_server_is_one_clear_line_and_what_to_do(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    address = f"127.0.0.1:{free_port()}"
+    arguments = ["produce", "t", "-m", "x", "--url", f"magnetar://{address}"]
+    monkeypatch.setattr(sys, "argv", ["magnetar", *arguments])
+    monkeypatch.setattr("magnetar.cli.connected.TIMEOUT_S", 1.0)
+    monkeypatch.setattr("magnetar.cli.app._log_retries", lambda: None)
+    monkeypatch.setenv("GRPC_VERBOSITY", "ERROR")
 
-    assert done.returncode == 1
-    assert "127.0.0.1:1" in done.stderr
-    assert "is it running there" in done.stderr
-    assert "Traceback" not in done.stderr
+    with pytest.raises(SystemExit) as ended:
+        main()
+
+    [line] = capsys.readouterr().err.splitlines()
+    assert ended.value.code == 1
+    assert address in line and "is it running there" in line
 
 
 def test_a_broker_that_responded_is_not_reported_as_missing(

@@ -23,9 +23,10 @@ from tests.client.cli.bash import publish, shell
 
 @pytest.mark.extended
 def test_lines_are_taken_from_a_pipe(url: str) -> None:
-    done = shell(url, "magnetar produce t && magnetar read t", b"hi\r\nthere\n")
+    done = shell(url, "magnetar produce t", b"hi\r\nthere\n")
 
-    assert (done.returncode, done.stdout) == (0, b"hi\nthere\n"), done.stderr
+    assert (done.returncode, done.stdout) == (0, b""), done.stderr
+    assert CliRunner().invoke(app, ["read", "t", "--url", url]).stdout_bytes == b"hi\nthere\n"
 
 
 @pytest.mark.extended
@@ -52,9 +53,10 @@ def test_a_line_that_is_too_long_is_named_by_number(url: str, tmp_path: Path) ->
 
 @pytest.mark.extended
 def test_what_is_typed_in_another_encoding_goes_as_it_is(url: str) -> None:
-    done = shell(url, "magnetar produce t -m $'gr\\xfcn' && magnetar read t")
+    done = shell(url, "magnetar produce t -m $'gr\\xfcn'")
 
-    assert done.stdout == b"gr\xfcn\n", done.stderr
+    assert (done.returncode, done.stdout) == (0, b""), done.stderr
+    assert CliRunner().invoke(app, ["read", "t", "--url", url]).stdout_bytes == b"gr\xfcn\n"
 
 
 # Pipes out.
@@ -66,10 +68,10 @@ def test_only_what_was_read_is_acknowledged(url: str, command: str) -> None:
     publish(url, "t", 1_000)
 
     done = shell(url, f"magnetar {command} t -s s | head -3")
-    left = shell(url, "magnetar pull t -s s --type exclusive -n 1 --wait-ms 10s")
+    left = CliRunner().invoke(app, f"pull t -s s --type exclusive -n 1 --wait-ms 10s --url {url}")
 
     assert (done.returncode, done.stdout, done.stderr) == (0, b"0\n1\n2\n", b"")
-    assert left.stdout == b"3\n", left.stderr
+    assert left.stdout == "3\n", left.exception
 
 
 @pytest.mark.extended

@@ -20,6 +20,8 @@ TOPIC = "persistent://public/default/orders"
 WAIT_MS = 30_000
 QUIET_MS = 300
 """The time for which a test waits to see that nothing arrives."""
+POLL_S = 0.1
+"""The pause between checks that ask every partition."""
 KEYS = 23
 LIMITS = replace(REPLICATING, partition_removal_delay_s=0)
 
@@ -143,7 +145,7 @@ class Cluster:
         async def is_drained() -> bool:
             return not await self.maintain(topic)
 
-        await eventually(is_drained)
+        await eventually(is_drained, pause_s=POLL_S)
 
 
 @asynccontextmanager

@@ -12,7 +12,7 @@ from broker.service.administration.resizing import Resizing
 from magnetar import Client
 from magnetar.errors import NotSupported
 from tests.broker.topic.replication import clusters as sites
-from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, Traffic, consumed, partition
+from tests.client.resizing.keyed import LIMITS, POLL_S, TOPIC, Cluster, Traffic, consumed, partition
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
 from tests.support.waiting import eventually
 
@@ -35,14 +35,14 @@ async def until_sized(made, partitions: int) -> None:
         infos = [await one.client.admin.topics.get(TOPIC) for one in made]
         return {one.partitions for one in infos} == {partitions}
 
-    await eventually(agree)
+    await eventually(agree, pause_s=POLL_S)
 
 
 async def until_drained(made) -> None:
     async def are_drained():
         return not any([await site.resizable.maintain() for site in made])
 
-    await eventually(are_drained)
+    await eventually(are_drained, pause_s=POLL_S)
 
 
 @pytest.mark.parametrize(("names", "topology"), [("ab", "mesh"), ("abc", "ring")])
@@ -50,7 +50,7 @@ async def until_drained(made) -> None:
 async def test_every_site_has_the_keys_in_order_and_ends_with_one_partition(names, topology):
     async with replicated(*names, partitions=1, replication_topology=topology) as made:
         traffic = await made[0].resizable.traffic()
-        async with traffic.running(5):
+        async with traffic.running(5, tick_s=0.02):
             for size in (4, 2, 3, 1):
                 await made[0].resizable.resize(size)
                 await traffic.send(30)
@@ -87,7 +87,7 @@ async def test_a_site_that_was_cut_off_catches_up_in_key_order_and_keeps_partiti
 async def test_the_other_sites_producers_keep_their_order_too():
     async with replicated("east", "west", partitions=3) as (east, west):
         traffic = await west.resizable.traffic()
-        async with traffic.running(5):
+        async with traffic.running(5, tick_s=0.02):
             for size in (1, 4):
                 await east.resizable.resize(size)
                 await until_sized([west], size)
@@ -108,7 +108,7 @@ async def test_two_sites_that_resize_at_once_agree_on_a_size():
         async def agree():
             return len({(await one.get(TOPIC)).partitions for one in topics}) == 1
 
-        await eventually(agree)
+        await eventually(agree, pause_s=POLL_S)
 
 
 @pytest.mark.extended
@@ -143,7 +143,7 @@ async def test_a_site_keeps_an_empty_partition_while_its_peer_could_send_the_mes
             stats = await west.client.admin.topics.stats(partition(1))
             return stats.draining == "it still has messages in cluster east"
 
-        await eventually(is_kept_for_east)
+        await eventually(is_kept_for_east, pause_s=POLL_S)
         await east.resizable.resize(2)
         await traffic.send()
 
@@ -185,7 +185,7 @@ async def test_a_restored_site_gets_the_messages_of_draining_partitions_back(res
             async def is_complete():
                 return (await site.admin.topics.stats(TOPIC)).messages == len(traffic.tickets)
 
-            await eventually(is_complete)
+            await eventually(is_complete, pause_s=POLL_S)
 
         site = made[restored]
         async with Client(east.url, **client_options()) as client:
@@ -216,7 +216,7 @@ async def test_a_client_of_two_sites_keeps_its_order_through_resizes_and_failove
             async def is_done():
                 return not (await east.client.admin.clusters.failover("public/default", to)).waiting
 
-            await eventually(is_done)
+            await eventually(is_done, pause_s=POLL_S)
 
         url = f"magnetar://{east.node.address};{west.node.address}"
         async with Client(url, site_switch_seconds=0) as client:

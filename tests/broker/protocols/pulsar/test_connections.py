@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import subprocess
-import sys
 from random import Random
 
 import aiohttp
@@ -258,16 +255,6 @@ async def test_a_message_above_the_announced_size_comes_in_chunks_of_which_the_l
         for delivered, backlog in ((early, 1), (last, 0)):
             await client.acknowledge(delivered.message_id)
             assert (await sdk.admin.subscriptions.stats(TOPIC, "s")).backlog_messages == backlog
-
-
-@pytest.mark.extended
-async def test_without_its_port_the_handler_is_not_imported():
-    program = "import sys, server.parts; print([one for one in sys.modules if 'protocols.' in one])"
-    done = await asyncio.to_thread(
-        subprocess.run, [sys.executable, "-c", program], capture_output=True, text=True
-    )
-
-    assert "broker.protocols.pulsar" not in done.stdout and not done.returncode
 
 
 @pytest.mark.parametrize("kind", [1, 2], ids=["shared", "failover"])

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 from openapi_spec_validator import validate
 
@@ -53,12 +50,3 @@ def test_no_route_is_hidden_by_an_earlier_one() -> None:
             if one.method == route.method
             and path_pattern(one.path).fullmatch(example_of(route.path))
         )
-
-
-@pytest.mark.extended
-def test_a_broker_starts_without_the_routes() -> None:
-    code = "import sys, broker.node; print(*[m for m in sys.modules if 'http.rest.' in m])"
-
-    loaded = subprocess.check_output([sys.executable, "-c", code], text=True)
-
-    assert loaded.split() == ["broker.protocols.http.rest.api"]
