@@ -49,7 +49,9 @@ def test_lines_go_through_a_partitioned_topic_and_a_named_run_is_stored_once(
     printed += magnetar(url, "consume", "many", "-s", "s", "--wait-ms", "500")
 
     assert sorted(printed, key=int) == lines
-    assert len(client.admin.topics.stats("many").partitions) == 4
+    for index in range(4):
+        stats = client.admin.topics.stats(f"many-partition-{index}")
+        assert [subscription.name for subscription in stats.subscriptions] == ["s"]
 
 
 @pytest.mark.extended
