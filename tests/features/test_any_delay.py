@@ -30,6 +30,8 @@ async def test_ten_years_ahead_and_not_a_second_sooner(tmp_path: Path, topic: st
         cluster.clock.wall_offset_ms = 10 * YEAR_MS - 60_000
         await producer.send(b"wakes the schedule up", deliver_after=0.001)
         assert (await consumer.receive(30_000)).data == b"wakes the schedule up"
+        owner = cluster.brokers[await cluster.owner_of(topic)].broker
+        await (await owner.existing_topic(topic)).maintain()  # it must keep the waiting message
         with pytest.raises(OperationTimeout):
             await consumer.receive(QUIET_MS)
         cluster.clock.wall_offset_ms = 10 * YEAR_MS + 60_000

@@ -9,10 +9,18 @@ import asyncio
 
 import pytest
 
+from broker.settings import BrokerLimits
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of
+from tests.support.cluster import COLLECTING_BOOKIE
 
 BACKLOG, PAYLOAD_BYTES, MORE = 300_000, 100, 100
+
+
+@pytest.fixture
+def options() -> dict:
+    """Run maintenance and garbage collection, which must not delete the backlog."""
+    return {"limits": BrokerLimits(maintenance_interval_s=0.5), "bookie": COLLECTING_BOOKIE}
 
 
 @pytest.mark.extended

@@ -6,13 +6,21 @@ import asyncio
 
 import pytest
 
+from broker.settings import BrokerLimits
 from tests.chaos.traffic import Traffic, read_log
 from tests.features.cluster import FeatureCluster, client_of
 from tests.features.random_kills import kill_at_random
+from tests.support.cluster import COLLECTING_BOOKIE
 
 pytestmark = pytest.mark.timeout(240)
 
 ROUNDS, BETWEEN_KILLS = 4, 300
+
+
+@pytest.fixture
+def options() -> dict:
+    """Run maintenance and garbage collection, which must not delete confirmed messages."""
+    return {"limits": BrokerLimits(maintenance_interval_s=0.5), "bookie": COLLECTING_BOOKIE}
 
 
 @pytest.mark.parametrize("seed", [1])

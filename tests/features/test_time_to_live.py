@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from broker.settings import BrokerLimits
 from magnetar import InitialPosition
 from magnetar.errors import OperationTimeout
 from tests.features.cluster import FeatureCluster, client_of
@@ -14,6 +15,12 @@ from tests.support.cluster import ClusterOnDisk
 TTL_MS, QUIET_MS = 1_000, 1_500
 DELAY_S = 2.5
 """Longer than a message may live."""
+
+
+@pytest.fixture
+def options() -> dict:
+    """Run maintenance, which must not expire the messages that are still alive."""
+    return {"limits": BrokerLimits(maintenance_interval_s=0.5)}
 
 
 async def test_a_topic_s_messages_expire_and_are_counted(
