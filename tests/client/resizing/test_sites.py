@@ -127,7 +127,11 @@ async def test_replicated_acknowledgements_arrive_before_a_partition_is_deleted(
         await east.reconnect(west)
 
         await until_drained(made)
-        assert not (await west.client.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
+
+        async def backlog():
+            return (await west.client.admin.subscriptions.stats(TOPIC, "s")).backlog_messages
+
+        await eventually(backlog, 0)  # the remaining partition's link reconnects independently
 
 
 @pytest.mark.extended

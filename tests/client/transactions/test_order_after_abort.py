@@ -91,7 +91,8 @@ async def test_a_key_stays_in_order_in_a_partitioned_topic(cluster, kind, how):
         await result
     first = await consumer.receive(WAIT_MS)
     result = consumer.acknowledge(first, transaction=(transaction := client.transaction()))
-    (link,) = transaction._members
+    (member,) = transaction._members
+    link = member._consumer
     if how != "unsent":
         await result
     if how == "timeout":
