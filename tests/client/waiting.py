@@ -40,9 +40,12 @@ async def drain_group(group: list[Consumer], expected: int, quiet_ms: int) -> li
         return sum(map(len, received)) >= expected
 
     async def drain(consumer: Consumer, own: list[Message]) -> None:
+        acknowledgements = []
         async for message in receive_until(consumer, complete, quiet_ms):
             own.append(message)
-            await consumer.acknowledge(message)
+            acknowledgements.append(consumer.acknowledge(message))
+        for acknowledgement in acknowledgements:
+            await acknowledgement
 
     await asyncio.gather(*map(drain, group, received))
     return received

@@ -37,8 +37,9 @@ async def test_a_burst_is_taken_while_the_consumer_keeps_its_pace(
         paced = 0
         for _ in range(SECONDS):
             await asyncio.sleep(1)
-            for _ in range(RATE):
-                await consumer.acknowledge(await consumer.receive(30_000))
+            sent = [consumer.acknowledge(await consumer.receive(30_000)) for _ in range(RATE)]
+            for acknowledgement in sent:
+                await acknowledgement
                 paced += 1
         tickets = await sending
         ids = await tickets

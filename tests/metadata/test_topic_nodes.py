@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import islice
 
 import pytest
 
@@ -26,7 +27,7 @@ def neighbours(count: int) -> list[str]:
     """Topics that lie in the same bucket."""
     bucket = paths.topic_bucket(NAME)
     names = (f"persistent://public/default/n{number}" for number in range(100_000))
-    return [name for name in names if paths.topic_bucket(name) == bucket][:count]
+    return [*islice((name for name in names if paths.topic_bucket(name) == bucket), count)]
 
 
 async def delete(topics: TopicRepository, name: str) -> None:

@@ -90,6 +90,7 @@ class Model:
         self.core = core
         self.frozen: Frozen | None = None
         self.reader = RunReader(self.runs)
+        self.names = {}
         self.compactor = Compactor(
             core,
             self.runs,
@@ -141,7 +142,10 @@ class Model:
         found = self.core.look_up(place)
         if found is not None:
             return found
-        name = self.run(self.reader.find(list(self.core.runs.values()), place))
+        key = (place, *self.core.runs)
+        if key not in self.names:  # runs do not change, and each step asks for every message
+            self.names[key] = self.run(self.reader.find(list(self.core.runs.values()), place))
+        name = self.names[key]
         if name is not None:
             cancelled = name.status is Status.CANCELLED
             known = Known(State.CANCELLED, name.mark)
