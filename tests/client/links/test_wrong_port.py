@@ -19,7 +19,7 @@ from serverlib.runtime import tcp
 from serverlib.runtime.log_throttle import MAX_KNOWN, LogThrottle
 from serverlib.runtime.tcp import TcpNetwork
 from tests.client.memory_broker import MemoryCluster
-from tests.client.runtime.peer import Peer
+from tests.serverlib.runtime.peer import Peer
 
 
 @pytest.fixture

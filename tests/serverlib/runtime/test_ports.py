@@ -14,7 +14,7 @@ from magnetar.runtime.network import Address
 from serverlib.http_server import open_admin_port
 from serverlib.runtime.ports import cannot_listen
 from serverlib.runtime.tcp import TcpNetwork
-from tests.client.runtime.peer import Peer
+from tests.serverlib.runtime.peer import Peer
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address, FrameLink, OnClosed, OnFrame
 from serverlib.runtime.tcp import TcpLink, TcpListener, TcpNetwork
-from tests.client.runtime.peer import Peer
+from tests.serverlib.runtime.peer import Peer
 
 HOST = Address("127.0.0.1", 0)
 
