@@ -51,6 +51,9 @@ def _run(options: argparse.Namespace, seed: int) -> Result:
 
 def _results(options: argparse.Namespace, seeds: Sequence[int]) -> Iterator[Result]:
     """Start each seed only when a process is free, because a queued one cannot be cancelled."""
+    if options.jobs == 1:  # another process would import everything again
+        yield from (_run(options, seed) for seed in seeds)
+        return
     left, running = iter(seeds), set()
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
         while True:

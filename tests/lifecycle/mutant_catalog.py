@@ -12,6 +12,8 @@ from tests.sim.mutant_catalog import Change
 class Mutant(mutant_catalog.Mutant):
     sites: int
     """The number of sites of the seeds that are tried."""
+    steps: tuple[str, ...]
+    """The kinds of steps that the fault needs. One of them must be possible in every state."""
     symptom: str
     """A regular expression for the violation, so that no other failure counts as finding it."""
 
@@ -43,6 +45,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("subscribe", "publish", "refuse_deleting_subscription"),
         symptom="a refused call changed something",
     ),
     Mutant(
@@ -56,6 +59,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("subscribe", "add_worker", "change_options", "unload", "restart_broker"),
         symptom="max_deliveries",
     ),
     Mutant(
@@ -69,6 +73,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("grow", "unload"),
         symptom="has no subscription|lacks",
     ),
     Mutant(
@@ -87,6 +92,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("terminate", "refuse_publishing"),
         symptom="a failed send was hidden",
     ),
     Mutant(
@@ -102,6 +108,7 @@ CATALOG = (
             *IDS_START_AGAIN,
         ),
         sites=2,
+        steps=("turn_replication_on", "publish", "back_up", "restore"),
         symptom="lacks|does not catch up",
     ),
     Mutant(
@@ -115,6 +122,7 @@ CATALOG = (
             ),
         ),
         sites=2,
+        steps=("turn_replication_on", "recreate_topic"),
         # The deletion arrives in the background, so also during a call that is refused.
         symptom=r"has no subscription|is gone|lacks|a refused call changed something.*None\)",
     ),
@@ -139,6 +147,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("renew_token",),
         symptom="a healthy message was counted as failed",
     ),
     Mutant(
@@ -152,6 +161,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("create_log", "change_log_policies", "publish_to_log", "consume_log"),
         symptom=r"retention_bytes=\d.* (lacks|has the compacted value)",
     ),
     Mutant(
@@ -166,6 +176,7 @@ CATALOG = (
             Change("broker/topic/subscriptions/aborts.py", "self._redeliver_prefetched()", "pass"),
         ),
         sites=1,
+        steps=("process_in_transactions",),
         symptom=r"is lost: orders-\w/\w+ at east lacks",
     ),
     Mutant(
@@ -184,6 +195,7 @@ CATALOG = (
             ),
         ),
         sites=2,
+        steps=("turn_replication_on", "create_log", "compact_log", "pass_time", "rebuild_standby"),
         symptom="compacted (value|reader)",
     ),
     Mutant(
@@ -191,6 +203,7 @@ CATALOG = (
         "a connected reader resumes after an id that a new message has",
         IDS_START_AGAIN,
         sites=1,
+        steps=("publish", "back_up", "restore"),
         symptom="has skipped .* without an error|names two messages",
     ),
     Mutant(
@@ -198,6 +211,7 @@ CATALOG = (
         "a first subscription at the end deletes a topic's unread messages",
         (Change("broker/topic/retention/holds.py", "yield skipped", "pass"),),
         sites=1,
+        steps=("skip_unread",),
         symptom="skipped messages are left",
     ),
     Mutant(
@@ -211,6 +225,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("declare_queues", "publish_to_inbox", "declare_inbox"),
         symptom="inbox at east lacks",
     ),
     Mutant(
@@ -224,6 +239,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("create_log", "publish_to_log", "pass_time"),
         symptom="replaced before the maximum lag",
     ),
     Mutant(
@@ -237,6 +253,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("retain_future_timestamp", "unload"),
         symptom="whose timestamp has not expired",
     ),
     Mutant(
@@ -250,6 +267,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("declare_queues", "stall_listener"),
         symptom="a listener lacks its messages",
     ),
     Mutant(
@@ -263,6 +281,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("deploy_a_rocketmq_group",),
         symptom="the group rollout of .* lacks",
     ),
     Mutant(
@@ -276,6 +295,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("restore_topic",),
         symptom="of the restored topic lacks",
     ),
     Mutant(
@@ -289,6 +309,7 @@ CATALOG = (
             ),
         ),
         sites=2,
+        steps=("turn_replication_on", "restore_undecided"),
         symptom="a restore has changed an outcome: .* lacks",
     ),
     Mutant(
@@ -302,6 +323,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("restore_undecided",),
         symptom="a commit succeeded after a restore: .* lacks",
     ),
     Mutant(
@@ -315,6 +337,7 @@ CATALOG = (
             ),
         ),
         sites=2,
+        steps=("turn_replication_on", "restore_undecided"),
         symptom="a restore has changed an outcome: .* delays",
     ),
     Mutant(
@@ -327,6 +350,7 @@ CATALOG = (
             Change("ledger/offload/survey.py", "found.unneeded += of_ledger", "pass"),
         ),
         sites=1,
+        steps=("publish", "offload", "recreate_topic"),
         symptom="the object store of .* keeps",
     ),
     Mutant(
@@ -340,6 +364,7 @@ CATALOG = (
             ),
         ),
         sites=1,
+        steps=("object_store_outage",),
         symptom="passes .* in an outage",
     ),
 )

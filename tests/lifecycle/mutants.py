@@ -4,7 +4,8 @@
     python -m tests.lifecycle.mutants --only renewal --seed 17
 
 Each fault is put back into a scratch copy of the tree. It is found when a seed fails there with
-the fault's symptom, and passes in this tree.
+the fault's symptom, and passes in this tree. The first seeds are short, and have only the kinds of
+steps that the fault needs.
 """
 
 from __future__ import annotations
@@ -17,15 +18,20 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 
 from tests.lifecycle.mutant_catalog import CATALOG, Mutant
+from tests.lifecycle.steps import STEPS
 from tests.sim.mutants import ROOT, copy_tree, plant
+
+STEPS_PER_KIND = 2
+"""The length of a short seed, for each kind of step that it has."""
 
 
 def _run_seeds(
-    root: Path, first: int, count: int, sites: int, timeout_s: float
+    root: Path, first: int, count: int, arguments: Sequence[str]
 ) -> tuple[int, int, str] | None:
     """Return the first seed that fails, the number of seeds until then, and the violation."""
     run = subprocess.run(
@@ -37,11 +43,8 @@ def _run_seeds(
             str(first),
             "--seeds",
             str(count),
-            "--sites",
-            str(sites),
-            "--patience",
-            str(timeout_s),
             "--stop-at-first",
+            *arguments,
         ],
         cwd=root,
         capture_output=True,
@@ -74,20 +77,34 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
         shutil.copy(ROOT / "tests/memory_objects.py", scratch / "tests")
         if problem := plant(mutant, scratch):
             return False, f"CANNOT BE PLANTED: {problem}"
-        return _search(options, mutant, scratch)
+        ordinary = ["--sites", str(mutant.sites), "--patience", str(options.timeout_s)]
+        short = [*ordinary, "--steps", str(STEPS_PER_KIND * len(mutant.steps))]
+        short += ["--without", *(name for name in STEPS if name not in mutant.steps)]
+        for kind, count, arguments in (
+            ("short", options.short_seeds, short),
+            ("ordinary", options.seeds, ordinary),
+        ):
+            if result := _search(mutant, scratch, options.seed, count, arguments):
+                is_found, evidence = result
+                return is_found, f"{kind} seeds: {evidence}"
+        return False, f"NOT FOUND ({mutant.defect})"
 
 
-def _search(options: argparse.Namespace, mutant: Mutant, root: Path) -> tuple[bool, str]:
-    first, left = options.seed, options.seeds
-    while left and (failure := _run_seeds(root, first, left, mutant.sites, options.timeout_s)):
+def _search(
+    mutant: Mutant, root: Path, first: int, count: int, arguments: Sequence[str]
+) -> tuple[bool, str] | None:
+    """Return what `try_mutant` does, or None if these seeds decide nothing."""
+    left = count
+    while left and (failure := _run_seeds(root, first, left, arguments)):
         seed, tried, violation = failure
-        first, left = seed + 1, left - tried
-        if (control := _run_seeds(ROOT, seed, 1, mutant.sites, options.timeout_s)) is not None:
+        first = seed + 1
+        left -= tried
+        if (control := _run_seeds(ROOT, seed, 1, arguments)) is not None:
             return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
         if re.search(mutant.symptom, violation):
-            return True, f"found by seed {seed}, number {options.seeds - left}: {violation[:160]}"
+            return True, f"found by seed {seed}, number {count - left}: {violation[:160]}"
         print(f"{mutant.name:36} seed {seed} has another symptom: {violation[:160]}", flush=True)
-    return False, f"NOT FOUND ({mutant.defect})"
+    return None
 
 
 def main() -> int:
@@ -95,7 +112,8 @@ def main() -> int:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--jobs", type=int, default=2)
-    parser.add_argument("--seeds", type=int, default=200, help="max seeds per mutant")
+    parser.add_argument("--short-seeds", type=int, default=20, help="max short seeds per mutant")
+    parser.add_argument("--seeds", type=int, default=200, help="max ordinary seeds per mutant")
     parser.add_argument(
         "--seed",
         type=int,

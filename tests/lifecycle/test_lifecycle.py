@@ -6,6 +6,7 @@ import pytest
 
 from tests.lifecycle.mutant_catalog import CATALOG
 from tests.lifecycle.runner import run_seed
+from tests.lifecycle.steps import STEPS
 from tests.sim.mutants import ROOT
 
 SEEDS = (1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in (5, 6, 7)))
@@ -23,3 +24,7 @@ async def test_no_message_is_lost_or_buried(seed):
 @pytest.mark.parametrize("mutant", CATALOG, ids=lambda mutant: mutant.name)
 def test_the_text_that_a_mutant_replaces_occurs_once(mutant):
     assert {(ROOT / one.file).read_text().count(one.old) for one in mutant.changes} == {1}
+
+
+def test_the_steps_that_mutants_need_exist():
+    assert {name for mutant in CATALOG for name in mutant.steps} <= STEPS.keys()

@@ -76,7 +76,7 @@ def copy_tree(target: Path) -> None:
     shutil.copytree(
         ROOT / "tests" / "sim",
         target / "tests" / "sim",
-        ignore=shutil.ignore_patterns("__pycache__", "test_*.py"),
+        ignore=shutil.ignore_patterns("test_*"),
     )
     for name in HELPERS:
         (target / name).parent.mkdir(parents=True)
