@@ -208,7 +208,7 @@ PROMISES: dict[str, dict[str, str]] = {
     },
     "cookbook/workers.md": {
         "reaches its consumers exactly once": (
-            "client/worker/exactly_once::"
+            "client/worker/kills::"
             "only_exactly_once_repeats_no_result_when_workers_and_brokers_are_killed"
         ),
         "unless it runs [exactly once]": NO_PROMISE,

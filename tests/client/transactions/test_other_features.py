@@ -14,6 +14,7 @@ from magnetar import (
 )
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, prepare
 from tests.broker.protocols.pulsar import chunking as chunks
+from tests.broker.protocols.pulsar import connecting
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill
@@ -132,8 +133,8 @@ async def test_a_commit_waits_for_new_credentials_and_needs_the_same_role(monkey
 
 
 async def test_all_chunks_of_a_message_are_acknowledged():
-    async with chunks.broker() as (node, sdk):
-        consumer = await sdk.subscribe(chunks.TOPIC, "s")
+    async with connecting.broker() as (node, sdk):
+        consumer = await sdk.subscribe(connecting.TOPIC, "s")
         await chunks.send_chunks(node, "a0 a1 a2")
         async with sdk.transaction() as transaction:
             await consumer.acknowledge(await consumer.receive(WAIT_MS), transaction=transaction)

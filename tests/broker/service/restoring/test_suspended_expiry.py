@@ -111,6 +111,7 @@ async def test_groups_and_mqtt_sessions_stay(site, monkeypatch):
 
         async def are_kept() -> list[bool]:
             await (await site.loaded(topic_of("g"))).maintain()
+            await (await site.loaded("mqtt")).maintain()
             holds = (await site.loaded("mqtt")).holds
             has_session = any("sensor" in hold.name for hold in holds)
             return [(await raw.committed("g", "t")).offset == 0, has_session]

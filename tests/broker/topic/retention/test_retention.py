@@ -199,13 +199,13 @@ async def test_a_half_consumed_ledger_is_rolled_once_much_of_it_is_consumed() ->
         subscriber = topic.state.subscriptions["s"]
         for _ in range(3):
             await publisher.publish(payload)
-        subscriber.acknowledge_range(2, 6)
+        subscriber.acknowledging.acknowledge_range(2, 6)
         await subscriber.flushed()
         await publisher.publish(b"unconsumed")
 
         assert await kept(node) == 1
         assert topic.retention.open_ledger() is None
-        subscriber.acknowledge_range(6, 7)
+        subscriber.acknowledging.acknowledge_range(6, 7)
         await subscriber.flushed()
 
         assert await kept(node) == 0
