@@ -136,13 +136,16 @@ class Consumer(Client):
                 self.reference.read(offset, values)
                 offset = max(values) + 1
                 await self._fetch(group, max(self.reference.log) + 1, 0)  # as with old metadata
+                earlier_commits = len(self.reference.commit_generations)
                 if not self.world.healed and self.random.random() < 0.02:
                     await self.clock.sleep(3 * SESSION_MS / 1000)  # another member takes over
+                meanwhile = self.reference.commit_generations[earlier_commits:]
                 topics = [commits.CommitTopic(NAME, [commits.CommitPartition(0, offset)])]
                 confirmed = self.reference.committing(offset)
                 response = await group.call(commits.OffsetCommitRequest(*member, topics=topics))
                 succeeded(response.topics[0].partitions[0])
                 confirmed()
+                self.reference.member_committed(member[1], after=meanwhile)
 
     async def is_member(self, group: Session, member: tuple, _offset: int | None) -> bool:
         return not (await group.call(groups.HeartbeatRequest(*member))).error
@@ -166,10 +169,12 @@ class Consumer(Client):
 class Mover(Client):
     """Makes a broker take the partition or the coordinator from an owner that is running."""
 
+    topics = (TOPIC, COORDINATOR, COORDINATOR)
+
     async def work(self, _owner: Address, _stream: Stream) -> None:
         await self.clock.sleep(self.random.uniform(0.2, 0.8))
         if not self.world.healed:
-            name = self.random.choice((TOPIC, COORDINATOR, COORDINATOR))
+            name = self.random.choice(self.topics)
             address = Address(self.random.choice(self.world.brokers).name, BROKER_PORT)
             # A coordinator without bookies must confirm no commit that its successor lacks (K5).
             is_cut_off = name != TOPIC and self.random.random() < 0.3
@@ -177,6 +182,12 @@ class Mover(Client):
             with cut_off_from_bookies(self.world, others * is_cut_off):
                 await self.clock.sleep(0.3 * is_cut_off)
                 await call(self.network, address, partial(take, name))
+
+
+class PartitionMover(Mover):
+    """Leaves the coordinator alone, so that a removed member's late commit can still reach it."""
+
+    topics = (TOPIC,)
 
 
 class CommitInterrupter(Client):

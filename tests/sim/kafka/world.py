@@ -13,7 +13,14 @@ from broker.protocols.kafka.connection import KafkaConnection
 from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactingBroker, config_with_faults
-from tests.sim.kafka.clients import KAFKA_PORT, CommitInterrupter, Consumer, Mover, Producer
+from tests.sim.kafka.clients import (
+    KAFKA_PORT,
+    CommitInterrupter,
+    Consumer,
+    Mover,
+    PartitionMover,
+    Producer,
+)
 from tests.sim.kafka.resets import Resetter, StoppingConsumer
 from tests.sim.loop import SimulationError
 from tests.sim.network import Side
@@ -47,6 +54,7 @@ class Reference:
     committed: int = 0
     """The highest offset that was ever committed."""
     violations: list[str] = field(default_factory=list)
+    commit_generations: list[int] = field(default_factory=list)
     _floor: int = 0
     """The highest confirmed commit since a member last got the offset of a reset."""
     _reset_offsets: set[int] = field(default_factory=set)
@@ -77,6 +85,12 @@ class Reference:
                 self._floor = max(self._floor, offset)
 
         return confirmed
+
+    def member_committed(self, generation: int, *, after: list[int]) -> None:
+        """Check a confirmed commit against the generations that committed before it was sent."""
+        if max(after, default=generation) > generation:
+            self.violations.append(f"K5 generation {generation} committed after {max(after)}")
+        self.commit_generations.append(generation)
 
     def resetting(self, offset: int) -> Callable[[], None]:
         """Note an operator's request. Return what to call when it is confirmed."""
@@ -122,11 +136,12 @@ class KafkaWorld(ClusterWorld):
         self.brokers = [*self.broker_processes]
         self.producers = [Producer(self, f"p{n}", n) for n in range(2)]
         has_resets = random.Random(f"{seed}/resets").random() < 0.4
+        moves_coordinator = random.Random(f"{seed}/coordinator").random() < 0.8
         self.consumers_stop = False
         self.clients = [
             *self.producers,
             *((StoppingConsumer if has_resets else Consumer)(self, f"c{n}") for n in range(2)),
-            Mover(self, "operator-1"),
+            (Mover if moves_coordinator else PartitionMover)(self, "operator-1"),
             *([Resetter(self, "operator-2")] if has_resets else []),
         ]
         if not has_resets and random.Random(f"{seed}/interrupted commits").random() < 0.4:
