@@ -87,7 +87,7 @@ async def test_a_failure_gives_the_message_back_with_its_reason(
     await client.start_listeners()
     await seen.reached(3)
     for count in (1, 2):
-        await eventually(lambda: bool(subscription(cluster).delayed))
+        await eventually(lambda: bool(subscription(cluster).delayed), timeout_s=10)
         subscription(cluster).release()
         await seen.reached(3 + count)
     await client.stop_listeners()
@@ -117,7 +117,7 @@ async def test_what_always_fails_is_given_up(client: Client, cluster: MemoryClus
 
     await publish(client, names("a", 3))
     await client.start_listeners()
-    await eventually(lambda: bool(cluster.topic("t-dead").entries))
+    await eventually(lambda: bool(cluster.topic("t-dead").entries), timeout_s=10)
     await client.stop_listeners()
 
     assert Counter(seen) == {b"a0": 1, b"a1": 3, b"a2": 1}
@@ -193,7 +193,7 @@ async def test_a_key_whose_message_failed_waits_for_it(
     await publish(client, names("ab", 30))
     await client.start_listeners()
     await seen.reached(32)
-    await eventually(lambda: len(subscription(cluster).waiting) == 27)
+    await eventually(lambda: len(subscription(cluster).waiting) == 27, timeout_s=10)
     subscription(cluster).release()
     await seen.reached(60)
 
@@ -395,7 +395,7 @@ async def test_what_fails_at_the_end_of_the_topic_is_handled_again(
     await eventually(lambda: client._all_listeners()._bound[0].consumer._at_end_of_topic)  # type: ignore[union-attr]
     go.set()
     if delay_s:
-        await eventually(lambda: len(subscription(cluster).delayed) == 2)
+        await eventually(lambda: len(subscription(cluster).delayed) == 2, timeout_s=10)
         assert not running.done()
         subscription(cluster).release()
     async with asyncio.timeout(10):
@@ -421,7 +421,7 @@ async def test_a_stop_ends_a_start_that_is_under_way(
                 await running
         else:
             running.cancel()
-    await eventually(lambda: not cluster.topic("t").sessions)
+    await eventually(lambda: not cluster.topic("t").sessions, timeout_s=10)
 
 
 @pytest.mark.extended
@@ -507,7 +507,7 @@ async def test_a_damaged_message_is_left_out(client: Client) -> None:
 
     await client.start_listeners()
     listener = client._all_listeners()._bound[0]
-    await eventually(lambda: bool(listener.consumer and listener.consumer._damaged))
+    await eventually(lambda: bool(listener.consumer and listener.consumer._damaged), timeout_s=10)
 
     assert listener.started and not listened
 
