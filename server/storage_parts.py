@@ -1,6 +1,6 @@
 """Starts and stops the servers that store data: a bookie and a metadata server.
 
-This module does not import a broker's code, which would take over a third of their start-up.
+They are apart from `parts` so that they start without importing `broker.node`, which is slow.
 """
 
 from __future__ import annotations
