@@ -392,7 +392,9 @@ async def test_what_fails_at_the_end_of_the_topic_is_handled_again(
     cluster.topic("t").terminate()
     running = asyncio.create_task(client.run())
     await seen.reached(2)
-    await eventually(lambda: client._all_listeners()._bound[0].consumer._at_end_of_topic)  # type: ignore[union-attr]
+    await eventually(
+        lambda: client._all_listeners()._bound[0].consumer._at_end_of_topic, timeout_s=10
+    )
     go.set()
     if delay_s:
         await eventually(lambda: len(subscription(cluster).delayed) == 2, timeout_s=10)
