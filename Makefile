@@ -61,8 +61,14 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 .cache/axe.js: scripts/download_axe.py | $(installed)
 	@$(python) $< $@ || echo "the browser tests are skipped without axe-core" >&2
 
+# It has a folder of its own, because it declares that it needs an older protobuf than .venv has.
+.venv/generator: proto/requirements.txt | $(installed)
+	@rm -rf $@
+	@$(python) -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: --target $@ --requirement $< \
+		|| echo "protobuf code cannot be generated or checked here; its generator is built for Python 3.11 to 3.13" >&2
+
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
-	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode bytecode zookeeper .cache/axe.js lint
+	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode bytecode zookeeper .cache/axe.js .venv/generator lint
 	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
@@ -72,7 +78,7 @@ test-compose: bytecode ## Run the README's cluster in your Docker engine, kill i
 	@docker info >/dev/null || { echo "no Docker engine responds; start one, or see scripts/private-engine" >&2; exit 1; }
 	@$(python) -m pytest -m compose tests/deploy tests/chaos/test_runs.py
 
-test-all: bytecode zookeeper .cache/axe.js lint types ## Run all tests, including the slow ones
+test-all: bytecode zookeeper .cache/axe.js .venv/generator lint types ## Run all tests, including the slow ones
 	@status=0; $(python) -m pytest -n 2 $(by_file) -m "not alone" || status=$$?; \
 		[ $$status -gt 1 ] || $(python) -m pytest -m alone; exit $$status
 
@@ -131,7 +137,7 @@ bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (need
 	@scripts/setup peers
 	@$(python) -m bench.peers
 
-proto: $(installed) ## Generate the committed code from proto/
+proto: .venv/generator ## Generate the committed code from proto/
 	@PYTHON="$(CURDIR)/$(python)" proto/generate.sh
 
 reference: $(installed) ## Generate the pages on commands, settings and metrics from the code

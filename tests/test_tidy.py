@@ -148,7 +148,8 @@ def test_python_in_documents_compiles() -> None:
 
 
 def test_generated_code_is_fresh(tmp_path: Path) -> None:
-    pytest.importorskip("grpc_tools")
+    if not Path(sys.prefix, "generator").exists():
+        pytest.skip("the generator is not installed; `make proto` installs it")
     shutil.copytree(REPOSITORY / "proto", tmp_path / "proto")
     for folder in (
         "client/magnetar/wire",

@@ -5,7 +5,7 @@ import warnings
 
 from magnetar.wire import broker_pb2 as magnetar_dot_wire_dot_broker__pb2
 
-GRPC_GENERATED_VERSION = '1.85.1'
+GRPC_GENERATED_VERSION = '1.69.0'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 
@@ -18,14 +18,14 @@ except ImportError:
 if _version_not_supported:
     raise RuntimeError(
         f'The grpc package installed is at version {GRPC_VERSION},'
-        + ' but the generated code in magnetar/wire/broker_pb2_grpc.py depends on'
+        + f' but the generated code in magnetar/wire/broker_pb2_grpc.py depends on'
         + f' grpcio>={GRPC_GENERATED_VERSION}.'
         + f' Please upgrade your grpc module to grpcio>={GRPC_GENERATED_VERSION}'
         + f' or downgrade your generated code using grpcio-tools<={GRPC_VERSION}.'
     )
 
 
-class BrokerStub:
+class BrokerStub(object):
     """Missing associated documentation comment in .proto file."""
 
     def __init__(self, channel):
@@ -116,7 +116,7 @@ class BrokerStub:
                 _registered_method=True)
 
 
-class BrokerServicer:
+class BrokerServicer(object):
     """Missing associated documentation comment in .proto file."""
 
     def Hello(self, request, context):
@@ -324,7 +324,7 @@ def add_BrokerServicer_to_server(servicer, server):
 
 
  # This class is part of an EXPERIMENTAL API.
-class Broker:
+class Broker(object):
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
