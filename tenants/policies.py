@@ -21,10 +21,9 @@ from difflib import get_close_matches
 from enum import IntEnum, StrEnum
 from typing import Any, Final
 
-from magnetar.admin.policy_text import policy_changes
+from magnetar.admin.policy_text import parse_policy_value, policy_changes
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
-from magnetar.quantity import count_of, unit_of
 from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
 from tenants.group_policies import START, check_group_policy
@@ -177,7 +176,10 @@ class Setting:
                 raise PolicyError(self.name, str(error)) from None
             return str(value).strip()
         if isinstance(value, str):
-            value = self._number(value)
+            try:
+                value = parse_policy_value(self.name, value)
+            except InvalidArgument as error:
+                raise PolicyError(self.name, str(error)) from None
         if isinstance(value, bool) or not isinstance(value, int):
             raise PolicyError(self.name, f"must be a whole number, not {value!r}")
         assert self.minimum is not None and self.maximum is not None
@@ -186,23 +188,6 @@ class Setting:
                 self.name, f"must be from {self.minimum} to {self.maximum}, not {value}"
             )
         return value
-
-    def _number(self, text: str) -> object:
-        """Convert a quantity such as "5m" to a number in the policy's unit.
-
-        The unit is the suffix of the policy's name, such as `_bytes`. If the name has no unit
-        suffix, the text is returned unchanged.
-        """
-        unit = unit_of(self.name)
-        if unit is None:
-            return text
-        try:
-            number = count_of(text, unit)
-        except InvalidArgument as error:
-            raise PolicyError(self.name, str(error)) from None
-        if isinstance(number, float):
-            raise PolicyError(self.name, f"{text!r} is not a whole number of {unit.plural}")
-        return number
 
 
 def _setting(

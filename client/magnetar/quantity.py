@@ -1,4 +1,4 @@
-"""Parses durations and sizes such as `90 s`, `1.5h`, `1h30m` and `10MB`.
+"""Parses and formats durations and sizes such as `90 s`, `1.5h`, `1h30m` and `10MB`.
 
 The command line, settings files and policies all use this module. Case is ignored, and spaces may
 precede a unit. K, M, G and T are powers of 1024, as in Pulsar, Docker and systemd, whether they are
@@ -115,6 +115,19 @@ def count_of(text: str, unit: Unit) -> int | float:
             f" such as {unit.examples}"
         )
     return number
+
+
+def text_of(count: int, unit: Unit) -> str:
+    """Format a count of `unit` as `7d` or `10GB`, in the largest unit that needs no rounding.
+
+    0 and negative counts often have a special meaning, so they stay plain numbers.
+    """
+    if count <= 0:
+        return str(count)
+    total = count * unit.factor
+    words = ("d", "h", "m", "s", "ms") if unit.words is _SPANS else ("TB", "GB", "MB", "KB", "B")
+    word = next(word for word in words if total % unit.words[word.lower()] == 0)
+    return f"{total // unit.words[word.lower()]}{word}"
 
 
 def _sum(text: str, words: Mapping[str, int]) -> int | None:

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 import typer
 
+from magnetar.admin.policy_text import format_policy_value, parse_policy_value
 from magnetar.cli.parsing import places, times
 from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import InvalidArgument
@@ -120,3 +121,27 @@ def test_the_time_of_an_event_may_be_any_number_but_seconds_of_today() -> None:
     assert times.time_ms("90") == 90
     with pytest.raises(InvalidArgument, match="in milliseconds, as 1769851800000"):
         times.time_ms("1769851800")
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "written"),
+    [
+        ("retention_minutes", 10_080, "7d"),
+        ("retention_minutes", 90, "90m"),
+        ("retention_minutes", -1, -1),
+        ("message_ttl_ms", 4 * HOUR_MS, "4h"),
+        ("message_ttl_ms", 4 * HOUR_MS + 1, "14400001ms"),
+        ("message_ttl_ms", 0, 0),
+        ("dispatch_rate_period_s", 1, "1s"),
+        ("retention_bytes", 10 << 30, "10GB"),
+        ("retention_bytes", 2**63 - 1, "9223372036854775807B"),
+        ("max_ledger_entries", 1_024, 1_024),
+        ("anti_affinity_group", "7d", "7d"),
+        ("auto_create_topics", True, True),
+    ],
+)
+def test_a_formatted_policy_value_is_parsed_to_the_same_value(
+    name: str, value: int | str, written: int | str
+) -> None:
+    assert format_policy_value(name, value) == written
+    assert parse_policy_value(name, written) == value

@@ -38,5 +38,5 @@ Modules:
 - `transport`: the interface that carries a call to a broker.
 - `any_broker`: implements that interface by trying each broker in turn.
 - `codec`: converts between result types and protobuf messages.
-- `policy_text`: parses `NAME=VALUE` policy changes.
+- `policy_text`: parses and formats policy values and `NAME=VALUE` changes.
 """
