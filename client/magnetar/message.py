@@ -22,6 +22,7 @@ class ReceivedEntry:
         "cluster",
         "entry_id",
         "epoch",
+        "first_offset",
         "indexes",
         "last_chance",
         "ledger_id",
@@ -77,6 +78,7 @@ class ReceivedEntry:
         """Whether the messages in `suspects` become dead letters if a consumer crashes on them
         again.
         """
+        self.first_offset = 0
         self.appended_ms = self.received_ms = 0
         """The times when the entry was stored (broker's clock) and received (client's clock)."""
 
@@ -183,6 +185,11 @@ class Message(Generic[Value]):
         if entry.cluster:
             object.__setattr__(found, "_cluster", entry.cluster)
         return delivered_id(found, entry.epoch, entry.appended_ms)
+
+    @property
+    def offset(self) -> int:
+        """The message's number in its partition, as Kafka's clients see it."""
+        return self.entry.first_offset + self.index
 
     @property
     def publish_timestamp(self) -> int:

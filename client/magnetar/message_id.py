@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import struct
 from dataclasses import dataclass, fields
 from typing import ClassVar
@@ -120,6 +121,19 @@ _MAX_I32 = 2**31 - 1
 _MAX_I64 = 2**63 - 1
 MessageId.earliest = MessageId(-1, -1, -1, -1)
 MessageId.latest = MessageId(_MAX_I32, _MAX_I64, _MAX_I64, _MAX_I32)
+
+
+def parse_offset(text: str) -> int | None:
+    """Return the number in `offset:40`, or None for other text. Raises InvalidArgument."""
+    word, _, number = text.strip().partition(":")
+    if word.lower() != "offset":
+        return None
+    if not re.fullmatch(r"[0-9]{1,19}", number) or int(number) > _MAX_I64:
+        raise InvalidArgument(
+            f"invalid offset {quoted(text)}; write it as in offset:40, and name a partition in the"
+            " topic, as in orders-partition-3"
+        )
+    return int(number)
 
 
 def stored_id(value: object) -> MessageId:

@@ -162,6 +162,7 @@ async def _receive(request: GatewayRequest, given: pb.ReceiveRequest) -> pb.Rece
             event_time_ms=max(one.event_time_ms, 0),
             redelivery_count=one.redelivery_count,
             priority=one.priority,
+            offset=one.offset,
         )
     return response
 

@@ -96,6 +96,9 @@ class MessageOperations(Protocol):
         Raises MessageNotFound, or InvalidArgument if the id belongs to another topic.
         """
 
+    async def id_at(self, topic: str, offset: int) -> MessageId:
+        """Return the id of the message at an offset of one partition. Raises MessageNotFound."""
+
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         """For each partition, return the id of the first message stored at or after `from_ms`.
 

@@ -21,7 +21,7 @@ from broker.service.administration.local_schedule import LocalSchedule
 from broker.service.administration.local_subscriptions import LocalSubscriptions
 from broker.service.administration.places import id_of, position_of
 from broker.service.administration.stats import space_value, topic_stats
-from broker.service.administration.stored_messages import message_at
+from broker.service.administration.stored_messages import message_at, position_at
 from broker.service.administration.transactions.half_messages import LocalHalfMessages
 from broker.service.broker import Broker
 from broker.topic.retention.space_report import space_report
@@ -159,6 +159,10 @@ class LocalMessages:
         message = await message_at(await self._broker.existing_topic(topic), position)
         decoder = PayloadDecoder(self._broker.subjects, TopicName.parse(topic))
         return await decoder.with_json(message)
+
+    async def id_at(self, topic: str, offset: int) -> MessageId:
+        position = await position_at(await self._broker.existing_topic(topic), offset)
+        return id_of(position, TopicName.parse(topic))
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         log = (await self._broker.existing_topic(topic)).log

@@ -313,6 +313,19 @@ class RoutedMessages:
             lambda owner, full: owner.messages.get(full, message_id),
         )
 
+    async def id_at(self, topic: str, offset: int) -> MessageId:
+        if offset < 0:
+            raise InvalidArgument(f"invalid offset {offset}; offsets begin at 0")
+        names = await self._routing.names(topic)
+        if len(names) > 1:
+            raise InvalidArgument(
+                f"each of the {len(names)} partitions of {topic} has its own offsets; name the"
+                f" partition as the topic, such as {names[0].full}"
+            )
+        return await self._routing.at_owner(
+            names[0], lambda owner, full: owner.messages.id_at(full, offset)
+        )
+
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.messages.first_ids(name, from_ms), lambda _: ()

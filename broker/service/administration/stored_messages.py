@@ -48,6 +48,7 @@ def message_of(
         max_data_bytes=max_data_bytes,
         append_time_ms=entry.append_time_ms,
         redelivery_count=redelivery_count,
+        offset=entry.first_ordinal + index,
     )
 
 
@@ -69,6 +70,7 @@ def _decoded(
     max_data_bytes: int,
     append_time_ms: int = 0,
     redelivery_count: int = 0,
+    offset: int | None = None,
 ) -> StoredMessage:
     payload, origin, version = view.payload(index), view.origin(index), view.schema_version(index)
     return StoredMessage(
@@ -89,6 +91,7 @@ def _decoded(
         scheduled_id=None if place is None else ScheduledId(topic.partition, *place),
         schema_version=None if version < 0 else version,
         is_null=view.is_null(index),
+        offset=offset,
     )
 
 
@@ -114,6 +117,25 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     entry = await entry_of(topic, position)
     index = max(position.batch_index, 0)
     return message_of(entry, view_of(entry), index, TopicName.parse(topic.name))
+
+
+async def position_at(topic: Topic, offset: int) -> MessagePosition:
+    """Return the position of an offset. Raises MessageNotFound, which names the nearest one."""
+    log = topic.log
+    end = log.end_ordinal
+    if offset >= end:
+        raise MessageNotFound(
+            f"{topic.name} has no offset {offset} yet; its next message gets offset {end}"
+        )
+    entry = await log.next_stored(await log.before_ordinal(offset))
+    if entry is None or offset < entry.first_ordinal:
+        remedy = (
+            "it has no later message"
+            if entry is None
+            else f"the next stored offset is {entry.first_ordinal}"
+        )
+        raise MessageNotFound(f"{topic.name} no longer stores offset {offset}; {remedy}")
+    return MessagePosition(entry.ledger_id, entry.entry_id, offset - entry.first_ordinal)
 
 
 async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:

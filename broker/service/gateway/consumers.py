@@ -214,6 +214,7 @@ def _first_that_fit(
             event_time_ms=message.event_timestamp,
             redelivery_count=message.redelivery_count,
             priority=message.priority,
+            offset=message.offset,
         )
         texts = (one.ack_id, one.key, one.ordering_key, one.tag, *one.properties)
         max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.payload)

@@ -163,6 +163,7 @@ class ReceivedMessage:
     event_time_ms: int
     redelivery_count: int
     priority: int
+    offset: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,6 +40,28 @@ class Messages:
         reply = await invoke(self._transport, "GetMessage", request, pb.GetMessageReply)
         return read(StoredMessage, reply.message)
 
+    async def id_at(self, topic: str, offset: int) -> MessageId:
+        """Return the id of the message at an offset, for any call that takes a message id.
+
+        Args:
+            topic: The name of a partition, or of a topic with at most one.
+            offset: The offset, as in `Message.offset` and in Kafka's clients.
+
+        Returns:
+            The id. If the message was aborted or compacted away, a seek to the id continues with
+            the next message.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            MessageNotFound: The message was deleted or is not published yet.
+            InvalidArgument: The topic has several partitions, or the offset is negative.
+        """
+        if type(offset) is not int or not 0 <= offset < 1 << 63:
+            raise InvalidArgument(f"invalid offset {offset!r}; give an integer from 0 to 2**63 - 1")
+        request = pb.MessageIdAtRequest(topic=full(topic), offset=offset)
+        reply = await invoke(self._transport, "MessageIdAt", request, pb.MessageIdsReply)
+        return id_of(reply.message_ids[0])
+
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         """Find the first message that was stored at or after a time.
 

@@ -147,6 +147,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "GetReachedEpoch": Method("topics.operate", Effect.READ, Audit.NO, Lists.LONG),
     "GetMessage": Method("messages.get", Effect.READ, Audit.NO, Lists.SHORT),
     "LastMessageIds": Method("messages.last_ids", Effect.READ, Audit.NO, Lists.SHORT),
+    "MessageIdAt": Method("messages.first_ids", Effect.READ, Audit.NO, Lists.SHORT),
     "FirstMessageIds": Method("messages.first_ids", Effect.READ, Audit.NO, Lists.SHORT),
     "SearchMessages": Method("messages.search", Effect.READ, Audit.NO, Lists.SHORT),
     "SearchPartition": Method("messages.search", Effect.READ, Audit.NO, Lists.SHORT),

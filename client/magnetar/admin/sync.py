@@ -230,6 +230,7 @@ class Messages(_Blocking[AsyncMessages]):
     """The blocking version of `magnetar.admin.messages.Messages`."""
 
     get = _blocking(AsyncMessages.get)
+    id_at = _blocking(AsyncMessages.id_at)
     first_ids = _blocking(AsyncMessages.first_ids)
     last_ids = _blocking(AsyncMessages.last_ids)
     search = _iterating(AsyncMessages.search)

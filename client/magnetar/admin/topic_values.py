@@ -794,6 +794,8 @@ class StoredMessage:
         schema_id: The id in Confluent's prefix with which the payload was decoded, or None.
         decoded_key: A partition key with Confluent's prefix as JSON, or None.
         is_null: Whether the message has no value, as a tombstone. `data` is then empty.
+        offset: The message's offset in its partition. None for a delayed message that is not due
+            yet, or if the broker is too old to report it.
     """
 
     message_id: MessageId
@@ -817,6 +819,7 @@ class StoredMessage:
     schema_id: int | None = None
     decoded_key: str | None = None
     is_null: bool = False
+    offset: int | None = None
 
 
 class PeekedMessages(tuple[StoredMessage, ...]):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
@@ -14,7 +15,7 @@ from magnetar.cli.formats import Format
 from magnetar.escapes import escaped, escaped_text
 
 if TYPE_CHECKING:
-    from magnetar.admin.topic_values import PeekedMessages
+    from magnetar.admin.topic_values import PeekedMessages, StoredMessage
 
 GAP = "  "
 
@@ -102,6 +103,13 @@ def indented(content: str, indent: str) -> None:
     """Print a payload indented, so that its lines cannot be mistaken for the command's output."""
     for one in content.splitlines():
         typer.echo(indent + escaped_text(one))
+
+
+def id_and_offset(message: StoredMessage) -> str:
+    """Return a message's id, and on a terminal also its offset. Scripts split these lines."""
+    if message.offset is None or not sys.stdout.isatty():
+        return str(message.message_id)
+    return f"{message.message_id} offset:{message.offset}"
 
 
 def counted(count: int, noun: str) -> str:

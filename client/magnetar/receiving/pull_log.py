@@ -267,6 +267,7 @@ class PullLog:
             if decoders
             else self._options.schema,
         )
+        entry.first_offset = prefix.first_ordinal
         entry.appended_ms = prefix.append_time_ms
         return [Message(entry, index) for index in indexes]
 

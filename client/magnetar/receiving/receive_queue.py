@@ -218,6 +218,7 @@ class ReceiveQueue:
             self.cluster,
             self.schema if self.decoders is None else decoder_of(self.decoders, position[0], view),
         )
+        entry.first_offset = prefix.first_ordinal
         entry.appended_ms, entry.received_ms = prefix.append_time_ms, self.wall_ms()
         self._append(entry)
         if entry.suspects:

@@ -76,4 +76,5 @@ def make_message(
         epoch=0,
         schema=schema,
     )
+    entry.first_offset = number
     return Message(entry, 0)

@@ -5835,6 +5835,7 @@ class StoredMessage(_message.Message):
     SCHEMA_ID_FIELD_NUMBER: _builtins.int
     DECODED_KEY_FIELD_NUMBER: _builtins.int
     IS_NULL_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payload, truncated to 1 MiB."""
     data_bytes: _builtins.int
@@ -5861,6 +5862,8 @@ class StoredMessage(_message.Message):
     """The partition key as JSON, if it has Confluent's prefix."""
     is_null: _builtins.bool
     """The message has no value, as a tombstone."""
+    offset: _builtins.int
+    """Unset for a delayed message that is not due yet."""
     @_builtins.property
     def message_id(self) -> Global___MessageIdData: ...
     @_builtins.property
@@ -5893,15 +5896,18 @@ class StoredMessage(_message.Message):
         schema_id: _builtins.int | None = ...,
         decoded_key: _builtins.str | None = ...,
         is_null: _builtins.bool = ...,
+        offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "decoded_key", b"decoded_key", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "decoded", b"decoded", "decoded_key", b"decoded_key", "message_id", b"message_id", "offset", b"offset", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "decoded_key", b"decoded_key", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "is_null", b"is_null", "message_id", b"message_id", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_decoded", b"_decoded", "_decoded_key", b"_decoded_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_partition_key", b"_partition_key", "_schema_id", b"_schema_id", "_schema_version", b"_schema_version", "_tag", b"_tag", "append_timestamp", b"append_timestamp", "data", b"data", "data_bytes", b"data_bytes", "decoded", b"decoded", "decoded_key", b"decoded_key", "deliver_at_ms", b"deliver_at_ms", "event_timestamp", b"event_timestamp", "is_null", b"is_null", "message_id", b"message_id", "offset", b"offset", "ordering_key", b"ordering_key", "partition_key", b"partition_key", "producer_name", b"producer_name", "properties", b"properties", "publish_timestamp", b"publish_timestamp", "redelivery_count", b"redelivery_count", "scheduled_id", b"scheduled_id", "schema_id", b"schema_id", "schema_version", b"schema_version", "sequence_id", b"sequence_id", "tag", b"tag", "topic_name", b"topic_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__decoded: _TypeAlias = _typing.Literal["decoded"]  # noqa: Y015
     _WhichOneofArgType__decoded: _TypeAlias = _typing.Literal["_decoded", b"_decoded"]  # noqa: Y015
     _WhichOneofReturnType__decoded_key: _TypeAlias = _typing.Literal["decoded_key"]  # noqa: Y015
     _WhichOneofArgType__decoded_key: _TypeAlias = _typing.Literal["_decoded_key", b"_decoded_key"]  # noqa: Y015
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
     _WhichOneofReturnType__partition_key: _TypeAlias = _typing.Literal["partition_key"]  # noqa: Y015
@@ -5916,6 +5922,8 @@ class StoredMessage(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__decoded) -> _WhichOneofReturnType__decoded | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__decoded_key) -> _WhichOneofReturnType__decoded_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
     @_typing.overload
@@ -6008,6 +6016,31 @@ class GetMessageReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetMessageReply: _TypeAlias = GetMessageReply  # noqa: Y015
+
+@_typing.final
+class MessageIdAtRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    offset: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        offset: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "offset", b"offset", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MessageIdAtRequest: _TypeAlias = MessageIdAtRequest  # noqa: Y015
 
 @_typing.final
 class FirstMessageIdsRequest(_message.Message):

@@ -479,6 +479,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
                 _registered_method=True)
+        self.MessageIdAt = channel.unary_unary(
+                '/magnetar.v1.Admin/MessageIdAt',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.MessageIdAtRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
+                _registered_method=True)
         self.SearchMessages = channel.unary_unary(
                 '/magnetar.v1.Admin/SearchMessages',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SearchMessagesRequest.SerializeToString,
@@ -1445,6 +1450,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def MessageIdAt(self, request, context):
+        """Returns the id of the message at an offset of one partition.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SearchMessages(self, request, context):
         """Searches for about half a second. Repeat the call with `next_page` until that is empty.
         """
@@ -2405,6 +2417,11 @@ def add_AdminServicer_to_server(servicer, server):
             'FirstMessageIds': grpc.unary_unary_rpc_method_handler(
                     servicer.FirstMessageIds,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.SerializeToString,
+            ),
+            'MessageIdAt': grpc.unary_unary_rpc_method_handler(
+                    servicer.MessageIdAt,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.MessageIdAtRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.SerializeToString,
             ),
             'SearchMessages': grpc.unary_unary_rpc_method_handler(
@@ -5205,6 +5222,33 @@ class Admin(object):
             target,
             '/magnetar.v1.Admin/FirstMessageIds',
             magnetar_dot_wire_dot_admin__pb2.FirstMessageIdsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def MessageIdAt(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/MessageIdAt',
+            magnetar_dot_wire_dot_admin__pb2.MessageIdAtRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.MessageIdsReply.FromString,
             options,
             channel_credentials,

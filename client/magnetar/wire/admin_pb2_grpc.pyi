@@ -157,6 +157,8 @@ class AdminStub:
     LastMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]
     FirstMessageIds: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]
     """Returns the id of each partition's first message stored at or after a time."""
+    MessageIdAt: _grpc.UnaryUnaryMultiCallable[_admin_pb2.MessageIdAtRequest, _admin_pb2.MessageIdsReply]
+    """Returns the id of the message at an offset of one partition."""
     SearchMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SearchMessagesRequest, _admin_pb2.SearchMessagesReply]
     """Searches for about half a second. Repeat the call with `next_page` until that is empty."""
     SearchPartition: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SearchPartitionRequest, _admin_pb2.SearchPartitionReply]
@@ -404,6 +406,8 @@ class AdminAsyncStub(AdminStub):
     LastMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     FirstMessageIds: _aio.UnaryUnaryMultiCallable[_admin_pb2.FirstMessageIdsRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
     """Returns the id of each partition's first message stored at or after a time."""
+    MessageIdAt: _aio.UnaryUnaryMultiCallable[_admin_pb2.MessageIdAtRequest, _admin_pb2.MessageIdsReply]  # type: ignore[assignment]
+    """Returns the id of the message at an offset of one partition."""
     SearchMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.SearchMessagesRequest, _admin_pb2.SearchMessagesReply]  # type: ignore[assignment]
     """Searches for about half a second. Repeat the call with `next_page` until that is empty."""
     SearchPartition: _aio.UnaryUnaryMultiCallable[_admin_pb2.SearchPartitionRequest, _admin_pb2.SearchPartitionReply]  # type: ignore[assignment]
@@ -1182,6 +1186,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.MessageIdsReply, _abc.Awaitable[_admin_pb2.MessageIdsReply]]:
         """Returns the id of each partition's first message stored at or after a time."""
+
+    @_abc_1.abstractmethod
+    def MessageIdAt(
+        self,
+        request: _admin_pb2.MessageIdAtRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.MessageIdsReply, _abc.Awaitable[_admin_pb2.MessageIdsReply]]:
+        """Returns the id of the message at an offset of one partition."""
 
     @_abc_1.abstractmethod
     def SearchMessages(

@@ -336,6 +336,7 @@ class ReceivedMessage(_message.Message):
     EVENT_TIME_MS_FIELD_NUMBER: _builtins.int
     REDELIVERY_COUNT_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
     ack_id: _builtins.str
     """Identifies this delivery in the other calls, at any broker of the cluster."""
     message_id: _builtins.str
@@ -347,6 +348,8 @@ class ReceivedMessage(_message.Message):
     event_time_ms: _builtins.int
     redelivery_count: _builtins.int
     priority: _builtins.int
+    offset: _builtins.int
+    """The message's number in its partition. Older brokers omit it."""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -363,19 +366,24 @@ class ReceivedMessage(_message.Message):
         event_time_ms: _builtins.int = ...,
         redelivery_count: _builtins.int = ...,
         priority: _builtins.int = ...,
+        offset: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "key", b"key", "ordering_key", b"ordering_key", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "key", b"key", "offset", b"offset", "ordering_key", b"ordering_key", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "ack_id", b"ack_id", "event_time_ms", b"event_time_ms", "key", b"key", "message_id", b"message_id", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "publish_time_ms", b"publish_time_ms", "redelivery_count", b"redelivery_count", "tag", b"tag"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "ack_id", b"ack_id", "event_time_ms", b"event_time_ms", "key", b"key", "message_id", b"message_id", "offset", b"offset", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "publish_time_ms", b"publish_time_ms", "redelivery_count", b"redelivery_count", "tag", b"tag"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__offset: _TypeAlias = _typing.Literal["offset"]  # noqa: Y015
+    _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
     _WhichOneofReturnType__tag: _TypeAlias = _typing.Literal["tag"]  # noqa: Y015
     _WhichOneofArgType__tag: _TypeAlias = _typing.Literal["_tag", b"_tag"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
     @_typing.overload

@@ -83,6 +83,7 @@ def test_json_has_all_that_a_message_carries(shell: Shell, url: str) -> None:
 
     assert first.pop("publish_timestamp") > 0
     assert first == {
+        "offset": 0,
         "message_id": str(text),
         "data": "größe",
         "topic_name": "persistent://public/default/orders",

@@ -13,6 +13,7 @@ from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.search.values import SearchQuery
 from magnetar.admin.inspection_values import Finding, PeerTrace, SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
+from magnetar.message_id import parse_offset
 from magnetar.scheduled_id import parse_any_id
 
 ROUTES: Final = RouteTable()
@@ -41,6 +42,7 @@ class Match(Model):
 
     topic: str
     message_id: str | None = None
+    offset: int | None = None
     scheduled_id: str | None = None
     deliver_at_ms: int | None = None
     data: str | None = None
@@ -114,6 +116,7 @@ def _match(message: StoredMessage) -> Match:
         decoded_key=message.decoded_key,
         is_null=message.is_null,
         message_id=None if message.deliver_at_ms else str(message.message_id),
+        offset=message.offset,
         scheduled_id=None if message.scheduled_id is None else str(message.scheduled_id),
         deliver_at_ms=message.deliver_at_ms or None,
         data=text,
@@ -164,8 +167,15 @@ def _state(one: SubscriptionTrace) -> StateInSubscription:
 
 @ROUTES.add("GET", f"{TOPIC}/trace/{{messageId}}", "messages.trace")
 async def _trace(call: Call) -> Trace:
-    """Get the state of a message at bookies, peer clusters and subscriptions."""
-    found = await call.administration.trace.of(call.topic, parse_any_id(call.path["messageId"]))
+    """Get the state of a message at bookies, peer clusters and subscriptions.
+
+    Give the message's id, or its offset as in `offset:40`.
+    """
+    text = call.path["messageId"]
+    offset = parse_offset(text)
+    messages = call.administration.topics.messages
+    message_id = parse_any_id(text) if offset is None else await messages.id_at(call.topic, offset)
+    found = await call.administration.trace.of(call.topic, message_id)
     return Trace(
         state=found.state,
         message=None if found.message is None else _match(found.message),

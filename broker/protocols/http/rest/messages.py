@@ -44,6 +44,8 @@ def message_response(message: StoredMessage) -> web.Response:
         **property_headers(message.properties),
         **key_headers(message.partition_key),
     }
+    if message.offset is not None:
+        headers["X-Magnetar-Offset"] = str(message.offset)
     return web.Response(
         body=message.data, status=HTTPStatus.OK, content_type=BYTES, headers=headers
     )

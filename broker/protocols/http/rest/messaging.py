@@ -156,6 +156,7 @@ class LeasedMessage(_Model):
 
     ack_id: str
     message_id: str
+    offset: int
     payload: str | None = None
     payload_base64: str | None = None
     key: str | None = None
@@ -224,6 +225,7 @@ def _leased(message: values.ReceivedMessage) -> LeasedMessage:
     return LeasedMessage(
         ack_id=message.ack_id,
         message_id=message.message_id,
+        offset=message.offset,
         payload=text,
         payload_base64=encoded,
         key=message.key,
@@ -260,6 +262,7 @@ async def _receive_raw(call: MessagingCall) -> web.Response:
     headers = {
         "X-Magnetar-Ack-Id": message.ack_id,
         "X-Magnetar-Message-Id": message.message_id,
+        "X-Magnetar-Offset": str(message.offset),
         "X-Magnetar-Publish-Time-Ms": str(message.publish_time_ms),
         "X-Magnetar-Redelivery-Count": str(message.redelivery_count),
         "X-Content-Type-Options": "nosniff",

@@ -50,6 +50,7 @@ PARTS: Final[dict[str, Part]] = {
     "entry": Part(Count, "Entry of the message"),
     "messages": Part(Count, "Number of messages"),
     "seconds": Part(Count, "Age in seconds"),
+    "offset": Part(Count, "Offset of a message in its partition"),
     "milliseconds": Part(Count, "Time in milliseconds since the epoch"),
     "number": Part(Count, "Position in the backlog, starting at 1"),
     "subject": Part(str, "Name of a subject of Confluent's API"),

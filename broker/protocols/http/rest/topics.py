@@ -293,6 +293,13 @@ async def _first_message_id(call: Call) -> Position:
     return position_of(found[0])
 
 
+@ROUTES.add("GET", f"{TOPIC}/offset/{{offset}}", "messages.first_ids")
+async def _message_id_at(call: Call) -> Position:
+    """Get the id of the message at an offset, in the form that resetcursor takes."""
+    messages = call.administration.topics.messages
+    return position_of(await messages.id_at(call.topic, call.path["offset"]))
+
+
 @ROUTES.add("PUT", f"{TOPIC}/unload", "topics.unload")
 async def _unload(call: Call) -> None:
     """Unload a topic; its next use loads it again."""

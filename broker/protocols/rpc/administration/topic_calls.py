@@ -207,6 +207,10 @@ class TopicCalls:
             await self._for(request).messages.get(request.topic, id_of(request.message_id)),
         )
 
+    async def MessageIdAt(self, request: pb.MessageIdAtRequest, reply: pb.MessageIdsReply) -> None:
+        found = await self._for(request).messages.id_at(request.topic, request.offset)
+        reply.message_ids.append(id_message(found))
+
     async def FirstMessageIds(
         self, request: pb.FirstMessageIdsRequest, reply: pb.MessageIdsReply
     ) -> None:

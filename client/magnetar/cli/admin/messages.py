@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
@@ -11,13 +12,15 @@ from magnetar.cli.admin.arguments import administration
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, ServiceUrl, Topic
-from magnetar.cli.parsing.places import message_id
-from magnetar.cli.printing import dump, indented, names, record, size, when
+from magnetar.cli.parsing.places import MESSAGE, message_id, resolved
+from magnetar.cli.printing import dump, id_and_offset, indented, names, record, size, when
 from magnetar.cli.terminal import write_exactly
-from magnetar.errors import MessageNotFound
+from magnetar.errors import MagnetarError, MessageNotFound
 
 if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
     from magnetar.admin.topic_values import StoredMessage
+    from magnetar.message_id import MessageId
     from magnetar.sync import Client
 
 app = typer.Typer(
@@ -46,6 +49,7 @@ def show(message: StoredMessage) -> None:
             "properties": message.properties,
             "size": "null value" if message.is_null else size(message.data_bytes),
             "schema id": message.schema_id or "",
+            "offset": "" if message.offset is None else message.offset,
         }
     )
     try:
@@ -61,25 +65,23 @@ def show(message: StoredMessage) -> None:
 @with_json_switch
 def get(
     topic: Topic,
-    id: Annotated[
-        str, typer.Argument(metavar="ID", help="Message id: LEDGER:ENTRY:PARTITION:INDEX.")
-    ],
+    id: Annotated[str, typer.Argument(metavar="ID", help=f"The message: {MESSAGE}.")],
     raw: Annotated[bool, typer.Option(help="Print only the payload, unchanged.")] = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show a message by its id.
+    """Show a message by its id or offset.
 
     A payload with a schema is shown as JSON. One above 1 MiB is truncated, except with --raw,
     --json or -o yaml.
 
     \b
     magnetar admin messages get orders 17:0:-1:0
-    magnetar admin messages get orders 17:0:-1:0 --raw > content
+    magnetar admin messages get orders offset:40 --raw > content
     """
     wanted = message_id(id)
     with connected(url) as client:
-        found = client.admin.messages.get(topic, wanted)
+        found = client.admin.messages.get(topic, resolved(client.admin, topic, wanted))
         if raw or output.structured:
             found = _whole(client, found)
     if raw:
@@ -115,7 +117,18 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
 def last_id(
     topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Show the id of each partition's newest message."""
+    """Show the id of each partition's newest message, and on a terminal its offset."""
     with administration(url) as admin:
         found = admin.messages.last_ids(topic)
-    names([str(one) for one in found], output, "no messages")
+        if output.structured or not sys.stdout.isatty():
+            lines = [str(last) for last in found]
+        else:
+            lines = [_with_offset(admin, topic, last) for last in found]
+    names(lines, output, "no messages")
+
+
+def _with_offset(admin: Admin, topic: str, last: MessageId) -> str:
+    try:
+        return id_and_offset(admin.messages.get(topic, last))
+    except MagnetarError:  # reading a message needs more permissions than its id does
+        return str(last)

@@ -8,12 +8,14 @@ import typer
 
 from magnetar.cli.admin.arguments import Member, Subscription, Yes, administration, confirm
 from magnetar.cli.admin.messages import show
+from magnetar.cli.admin.seeking import seek_and_describe
 from magnetar.cli.admin.topic_report import report_subscription
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
-from magnetar.cli.parsing.places import WHERE, where
+from magnetar.cli.parsing.places import WHERE, resolved, where
 from magnetar.cli.parsing.times import age_ms
 from magnetar.cli.printing import counted, dump, names, warn_if_stopped_early
+from magnetar.escapes import escaped
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
@@ -47,7 +49,7 @@ def create(
     """
     start = where(at)
     with administration(url) as admin:
-        admin.subscriptions.create(topic, subscription, start)
+        admin.subscriptions.create(topic, subscription, resolved(admin, topic, start))
 
 
 @app.command("list")
@@ -187,7 +189,7 @@ def seek(
     yes: Yes = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move a subscription to another position.
+    """Move a subscription to another position, to replay or skip messages.
 
     Its consumers stay connected and continue from there.
 
@@ -195,11 +197,16 @@ def seek(
     magnetar admin subscriptions seek orders billing earliest --yes
     magnetar admin subscriptions seek orders billing 2026-01-31T09:30 --yes
     magnetar admin subscriptions seek orders billing 17:0:-1:0 --yes
+    magnetar admin subscriptions seek clicks-partition-2 billing offset:40 --yes
     """
     wanted = where(position)
     confirm(yes, f"moves {_named(topic, subscription, member)} to {position}", subscription)
     with administration(url) as admin:
-        admin.subscriptions.seek(topic, subscription, wanted, member=member)
+        effects = seek_and_describe(
+            admin, topic, subscription, resolved(admin, topic, wanted), member=member
+        )
+    moved = f"moved {_named(topic, subscription, member)} to {position}"
+    typer.echo(escaped("; ".join([moved, *effects])), err=True)
 
 
 @app.command()

@@ -259,7 +259,9 @@ def offload(
     topic: Topic,
     before: Annotated[
         str,
-        typer.Option(metavar="MESSAGE_ID", help="Offload only the ledgers before this message."),
+        typer.Option(
+            metavar="MESSAGE_ID", help="Offload only the ledgers before this id or offset:N."
+        ),
     ] = "",
     keep_bytes: Annotated[
         int, typer.Option(min=0, help="Leave out each partition's newest ledgers up to this size.")
@@ -272,11 +274,11 @@ def offload(
     The broker works in the background, and `magnetar admin topics stats` shows the state. The
     bookies keep their copies for the policy offload_deletion_lag_ms.
     """
-    from magnetar.cli.parsing.places import message_id
+    from magnetar.cli.parsing.places import message_id, resolved
 
     limit = message_id(before) if before else None
     with administration(url) as admin:
-        admin.topics.offload(topic, before=limit, keep_bytes=keep_bytes)
+        admin.topics.offload(topic, before=resolved(admin, topic, limit), keep_bytes=keep_bytes)
         if not wait:
             return
         while (state := admin.topics.stats(topic).offload) and state.requested:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from shlex import join
@@ -16,9 +17,9 @@ from magnetar.cli.messaging.filters import checked_filter
 from magnetar.cli.messaging.peeking import peeked
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Tags
 from magnetar.cli.parsing.option_sources import source_of
-from magnetar.cli.parsing.places import message_id
+from magnetar.cli.parsing.places import message_id, resolved
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.printing import dump, indented, iso_time, line, table
+from magnetar.cli.printing import dump, id_and_offset, indented, iso_time, line, table
 from magnetar.cli.terminal import show_progress
 from magnetar.dead_letter import REDRIVE, DeadLetter
 from magnetar.errors import (
@@ -61,7 +62,7 @@ Count = Annotated[int, typer.Option("-n", "--count", min=1, help="Maximum number
 After = Annotated[
     list[str] | None,
     typer.Option(
-        metavar="ID", help="Start after this message id; can be repeated for each partition."
+        metavar="ID", help="Start after this id or offset:N; can be repeated for each partition."
     ),
 ]
 
@@ -83,6 +84,7 @@ def list_(
         rows.append(
             {
                 "message_id": str(message.message_id),
+                **({"offset": message.offset} if output.structured or sys.stdout.isatty() else {}),
                 "topic": letter.topic if letter else "",
                 "subscription": letter.subscription if letter else "",
                 "attempts": letter.attempts if letter else 0,
@@ -108,7 +110,7 @@ def peek(
     message = None
     for message in _waiting(url, topic, subscription, count, after):
         line(
-            f"{message.message_id}  from {message.producer_name}, sequence id"
+            f"{id_and_offset(message)}  from {message.producer_name}, sequence id"
             f" {message.sequence_id}, published {iso_time(message.publish_timestamp)}"
         )
         key = message.decoded_key or message.partition_key
@@ -225,8 +227,9 @@ def _print_progress(report: RedriveReport) -> None:
 def _waiting(
     url: str, topic: str, subscription: str, count: int, after: list[str] | None
 ) -> Iterator[StoredMessage]:
-    start = [message_id(one) for one in after or ()]
+    places = [message_id(text) for text in after or ()]
     with connected(url) as client:
+        start = [resolved(client.admin, topic, place) for place in places]
         try:
             yield from peeked(client.admin, topic, subscription, count, start)
         except SubscriptionNotFound as error:

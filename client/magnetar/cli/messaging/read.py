@@ -12,7 +12,7 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.messaging.received import Details, Printer, Raw, messages_wanted
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, Count, Filter, ServiceUrl, Tags, Topic
-from magnetar.cli.parsing.places import WHERE, where
+from magnetar.cli.parsing.places import WHERE, resolved, where
 from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import EndOfTopic, InvalidArgument, OperationTimeout
 
@@ -56,21 +56,23 @@ def read(
 ) -> None:
     """Print a topic's messages without consuming them.
 
-    Reads all partitions up to their current end. To start at a message id, give that message's
+    Reads all partitions up to their current end. To start at a message id or an offset, give the
     partition as the topic.
 
     \b
     magnetar read orders
     magnetar read orders --at 30m --follow --json
-    magnetar read orders-partition-3 --at 17:0:3:0 -n 10
+    magnetar read orders-partition-3 --at offset:40 -n 10
     """
-    place, printer = where(at), Printer(output, details, raw=raw)
+    start = where(at)
+    printer = Printer(output, details, raw=raw)
     if (filter or tags.strip() != "*") and not follow and not wait_ms:
         raise InvalidArgument(
             "--filter and --tags need --wait-ms or --follow: a filtered read cannot detect the end"
             " of the topic"
         )
     with connected(url) as client:
+        place: Where = resolved(client.admin, topic, start)
         ends = _ends(client, topic, place)  # first, because a reader would create the topic
         with _reader(client, topic, place, filter, tags) as reader:
             _print(reader, None if follow else ends, count, wait_ms, printer)

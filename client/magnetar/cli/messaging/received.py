@@ -187,6 +187,7 @@ def _fields(message: Message | StoredMessage) -> dict[str, Any]:
         "event_timestamp": message.event_timestamp,
         "redelivery_count": message.redelivery_count,
         "scheduled_id": plain(message.scheduled_id),
+        "offset": message.offset,
         **({"is_null": True} if message.is_null else {}),
         **({"message_id": None, "deliver_at_ms": due_ms} if due_ms else {}),
         **{name: value for name, value in decoded.items() if value is not None},

@@ -16,7 +16,7 @@ from magnetar.cli.messaging.filters import checked_where
 from magnetar.cli.messaging.received import MESSAGES_PER_CALL, Details, Printer
 from magnetar.cli.options import DEFAULT_URL, Count, ServiceUrl, Topic
 from magnetar.cli.parsing.times import PAST, past_ms
-from magnetar.cli.printing import iso_time
+from magnetar.cli.printing import id_and_offset, iso_time
 from magnetar.cli.terminal import show_progress
 from magnetar.errors import MagnetarError, TopicNotFound
 from magnetar.escapes import escaped
@@ -142,5 +142,5 @@ def _place(searched: TopicName, message: StoredMessage) -> str:
     if message.deliver_at_ms:
         return f"{message.scheduled_id} due={iso_time(message.deliver_at_ms)}"
     if TopicName.parse(message.topic_name).base != searched:
-        return f"{message.message_id} topic={escaped(message.topic_name)}"
-    return str(message.message_id)
+        return f"{id_and_offset(message)} topic={escaped(message.topic_name)}"
+    return id_and_offset(message)

@@ -9,6 +9,7 @@ import typer
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
+from magnetar.cli.parsing.places import MESSAGE, offset_or_none, resolved
 from magnetar.cli.printing import counted, dump, line, record, size, table, when
 
 if TYPE_CHECKING:
@@ -24,7 +25,7 @@ def trace(
         str,
         typer.Argument(
             metavar="MESSAGE_ID",
-            help="LEDGER:ENTRY:PARTITION:INDEX, with the prefix scheduled: for a delayed message.",
+            help=f"The message: {MESSAGE}. A delayed message's id begins with scheduled:.",
         ),
     ],
     output: OutputFormat = Format.TABLE,
@@ -40,9 +41,9 @@ def trace(
     """
     from magnetar.scheduled_id import parse_any_id
 
-    wanted = parse_any_id(message_id)
+    wanted = offset_or_none(message_id) or parse_any_id(message_id)
     with connected(url) as client:
-        found = client.admin.messages.trace(topic, wanted)
+        found = client.admin.messages.trace(topic, resolved(client.admin, topic, wanted))
     dump(output, found) if output.structured else _show(found)
 
 
@@ -51,6 +52,7 @@ def _show(found: MessageTrace) -> None:
     if (message := found.message) is not None:
         values |= {
             "id": message.message_id if found.state == "stored" else "",
+            "offset": "" if message.offset is None or found.state != "stored" else message.offset,
             "scheduled id": message.scheduled_id or "",
             "producer": f"{message.producer_name}, sequence id {message.sequence_id}",
             "published": when(message.publish_timestamp),

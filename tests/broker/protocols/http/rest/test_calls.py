@@ -347,6 +347,10 @@ async def test_any_broker_unloads_a_topic_and_its_clients_go_on() -> None:
         found = (await call("GET", f"{topic}/messageid/1"))[1]
         assert (found["ledgerId"], found["entryId"]) == (first.ledger_id, first.entry_id)
         assert (await call("GET", f"{topic}/messageid/{2**62}"))[0] == 404
+        assert await call("GET", f"{topic}/offset/0") == (200, found)
+        assert (await call("GET", f"{topic}/offset/2"))[0] == 404
+        traced = (await call("GET", f"{topic}/trace/offset:1"))[1]["message"]
+        assert (traced["messageId"], traced["offset"]) == (str(second), 1)
 
         assert (await call("POST", "namespaces/public/default/clearBacklog/billing"))[0] == 204
         stats = (await call("GET", f"{topic}/stats"))[1]
