@@ -279,6 +279,7 @@ class BookieNode:
             limits=settings.server_limits,
         )
         await self.server.start(settings.listen)
+        self._restore_detector.address = str(self.address)
         if settings.runs_repair:
             await self._start_repair()
         self.storage.space.on_free_bytes = self._announce_soon

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import replace
 from typing import Final
 
 from bookie.checksummed import verified, with_checksum
@@ -68,6 +69,9 @@ class RestoreDetector:
         self._interval_s = interval_s
         self._reported = self._saved = _NO_MARK
         self._reports_since_save = 0
+        self._reported_status = _NO_MARK.status
+        self.address = ""
+        """The bookie's address, once it listens. It is reported with the mark."""
 
     async def load_mark(self) -> LogPosition:
         """Return the log position that this bookie last reported as synced.
@@ -147,10 +151,11 @@ class RestoreDetector:
     async def report(self) -> bool:
         """Write the log's synced position and the next ledger id to the metadata store.
 
-        Return False, without writing, if both are unchanged. Raises MetadataError.
+        Return False, without writing, if nothing has changed. Raises MetadataError.
         """
         next_ledger = await self.check()
-        if (*self._storage.log.durable, next_ledger) == _values(self._reported):
+        is_same = (*self._storage.log.durable, next_ledger) == _values(self._reported)
+        if is_same and self._status() == self._reported_status:
             return False
         await self._write(next_ledger)
         return True
@@ -174,8 +179,13 @@ class RestoreDetector:
 
     async def _write(self, next_ledger: LedgerId) -> None:
         mark = BookieMark(*self._storage.log.durable, next_ledger)
-        await self._marks.write(mark)
+        address, stored_bytes = self._status()
+        await self._marks.write(replace(mark, address=address, stored_bytes=stored_bytes))
         self._reported = mark
+        self._reported_status = (address, stored_bytes)
+
+    def _status(self) -> tuple[str, int]:
+        return self.address, self._storage.files.usage.total_bytes
 
     async def _save(self) -> None:
         """Save to disk the log position that was last reported to the metadata store.

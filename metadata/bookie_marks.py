@@ -10,13 +10,14 @@ Comparing the metadata with the disk detects a restore from a backup:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionLoss, NotFound
 from magnetar.ids import BookieId
 from metadata import paths
+from metadata.batching import in_batches
 from metadata.cas import MAX_ATTEMPTS, create_settled, put_settled
 from metadata.records import Json, RecordReader, encode_record
 from metadata.store import MetadataStore
@@ -36,12 +37,24 @@ class BookieMark:
     unknown_fields: Mapping[str, Any] = field(
         default_factory=dict, repr=False, hash=False, compare=False
     )
+    address: str = field(default="", compare=False)
+    """The bookie's address. Operators need it when the registration is gone."""
+    stored_bytes: int = field(default=0, compare=False)
+    """The size of the bookie's undeleted entries. It is valid only with an address."""
+
+    @property
+    def status(self) -> tuple[str, int]:
+        """The fields that only operators need."""
+        return self.address, self.stored_bytes
 
 
 def encode_mark(mark: BookieMark) -> bytes:
     fields: dict[str, Json] = {"file": mark.file, "offset": mark.offset}
     if mark.next_ledger:
         fields["next_ledger"] = mark.next_ledger
+    if mark.address:
+        fields["address"] = mark.address
+        fields["stored_bytes"] = mark.stored_bytes
     return encode_record(fields, mark.unknown_fields)
 
 
@@ -55,7 +68,9 @@ def decode_mark(value: bytes) -> BookieMark:
         reader.number("file"),
         reader.number("offset"),
         reader.number("next_ledger", 0),
-        reader.rest(),
+        address=reader.text("address", ""),
+        stored_bytes=reader.number("stored_bytes", 0),
+        unknown_fields=reader.rest(),
     )
 
 
@@ -109,7 +124,7 @@ class BookieMarks:
             try:
                 record = await self._store.get(self._path)
                 known = decode_mark(record.value)
-                if known < mark:
+                if known < mark or (known == mark and known.status != mark.status):
                     value = encode_mark(replace(mark, unknown_fields=known.unknown_fields))
                     await put_settled(self._store, self._path, value, record.version)
                 return
@@ -119,3 +134,9 @@ class BookieMarks:
             except BadVersion:
                 continue
         raise ConnectionLoss(f"{self._path} is being written by another process")
+
+
+async def marks_of(store: MetadataStore, bookies: Iterable[BookieId]) -> dict[BookieId, BookieMark]:
+    """Return the marks of those bookies that have reported their address and size."""
+    marks = in_batches(lambda bookie: BookieMarks(store, bookie).read(), [*bookies])
+    return {bookie: mark async for bookie, mark in marks if mark is not None and mark.address}

@@ -45,7 +45,7 @@
     /running-backup             (ephemeral)     the backup that is being made
     /bookies/registered/BOOKIE  (ephemeral)     a live bookie
     /bookies/cookies/BOOKIE                     the identity of a bookie's disks
-    /bookies/marks/BOOKIE                       how far a bookie's log is synced
+    /bookies/marks/BOOKIE                       how far a bookie's log is synced; its last address
     /bookies/reported/BOOKIE                    how far a bookie has reported unclaimed ledgers
     /bookies/leaving/BOOKIE                     a bookie that is being decommissioned
     /brokers/BROKER             (ephemeral)     a live broker

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from magnetar.admin.values import BookieInfo, BrokerInfo
+from metadata.bookie_marks import BookieMark, marks_of
 from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.brokers import BrokerRegistration, BrokerRepository, leader_of
 from metadata.store import MetadataStore
@@ -12,6 +13,7 @@ class ClusterMembers:
     """Lists brokers and bookies, reading the metadata on every call."""
 
     def __init__(self, store: MetadataStore) -> None:
+        self._store = store
         self._brokers = BrokerRepository(store)
         self._bookies = BookieRepository(store)
 
@@ -41,12 +43,13 @@ class ClusterMembers:
         """
         alive = {one.bookie_id: one for one in await self._bookies.list()}
         names = sorted({*alive, *await self._bookies.known()})
-        return tuple(_bookie(name, alive.get(name)) for name in names)
+        marks = await marks_of(self._store, (name for name in names if name not in alive))
+        return tuple(bookie_info(name, alive.get(name), marks.get(name)) for name in names)
 
 
-def _bookie(name: str, found: BookieRegistration | None) -> BookieInfo:
+def bookie_info(name: str, found: BookieRegistration | None, mark: BookieMark | None) -> BookieInfo:
     if found is None:
-        return BookieInfo(name, "down", "", "", "")
+        return BookieInfo(name, "down", "", "", "", last_address=mark.address if mark else "")
     return BookieInfo(
         name,
         "read-only" if found.read_only else "writable",

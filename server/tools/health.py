@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from broker.service.doctor.server_rules import Servers, of_peer, of_servers
 from broker.service.monitoring.ledger_census import LedgerGroups
 from ledger.repair.assembly import RepairParts
+from metadata.bookie_marks import marks_of
 from metadata.brokers import BrokerRepository
 from metadata.replication_lag import LagReports, PeerLag
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -43,9 +44,9 @@ async def health(parts: RepairParts) -> Health:
     brokers = await BrokerRepository(parts.store).list()
     ledgers = (await LedgerGroups().read(parts.records)).counts(roster)
     unclaimed = len(await UnclaimedLedgers(parts.store).list())
-    findings = [
-        *of_servers(Servers(brokers, await parts.bookies.known(), roster, ledgers, unclaimed))
-    ]
+    bookies = await parts.bookies.known()
+    marks = await marks_of(parts.store, bookies)
+    findings = [*of_servers(Servers(brokers, bookies, roster, ledgers, unclaimed, marks=marks))]
     peers = await LagReports(parts.store).read()
     findings += [finding for lag in peers for finding in of_peer(lag)]
     problems = [Problem(one.problem, one.effect, one.remedy) for one in findings]

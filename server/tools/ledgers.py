@@ -30,7 +30,10 @@ _BATCH_BYTES: Final = 4 << 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Description:
-    """The details of one ledger. `entries` counts confirmed entries. Unknown values are None."""
+    """The details of one ledger. Unknown values are None.
+
+    In an open ledger, `entries` counts what the bookies have, including writes in progress.
+    """
 
     ledger_id: LedgerId
     topic: str | None
@@ -87,7 +90,7 @@ async def inspect(parts: RepairParts, ledger_id: LedgerId) -> Description:
         )
     record, _ = await parts.records.get(ledger_id)
     try:
-        entries = (await parts.ledgers.open(ledger_id)).last_entry + 1
+        entries = (await parts.ledgers.preview(ledger_id)).last_entry + 1
     except EntryUnknown:
         entries = None
     return Description(

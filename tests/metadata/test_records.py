@@ -265,6 +265,9 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
         IdentifiedSchema("ab", SchemaInfo("AVRO", '"int"'), '"n"', (Reference("n", "s", 1),)),
         encode_identified, lambda value: decode_identified(value)[1],
     ),
+    "bookie_mark_status": (
+        BookieMark(14, 9, address="bookie.example:3181", stored_bytes=7), encode_mark, decode_mark,
+    ),
     "bookie_mark": (BookieMark(14, 1 << 27), encode_mark, decode_mark),
     "broker": (
         BrokerRegistration(

@@ -20,6 +20,7 @@ Modules, in reading order:
 - `resizing`: adds and removes partitions, and deletes those that have drained
 - `patterns`: records subscriptions that select topics by a name pattern
 - `stats`, `merging`: statistics, and their sums over partitions
+- `placement`: the bookies that store each fragment of a topic's ledgers
 - `stored_messages`: reads messages without consuming them
 - `search`: finds messages by key, content or expression
 - `trace`: reports the state of one message

@@ -40,6 +40,7 @@ from broker.service.administration.operation_values import PeerAdministration
 from broker.service.administration.outdated_configs import OutdatedConfigs
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.placement import Placement
 from broker.service.administration.queues.exchanges import ExchangeAdministration
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
@@ -141,6 +142,7 @@ def administration_of(
     )
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
+    members = ClusterMembers(store)
     limits = AdministeredLimits(broker, store)
     permissions = PermissionAdministration(store)
     patterns = PatternAdministration(store, broker.parts.site.level)
@@ -175,7 +177,8 @@ def administration_of(
         connections=ConnectionAdministration(broker, peer),
         devices=DeviceAdministration(broker, routing),
         policies=PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
-        members=ClusterMembers(store),
+        members=members,
+        placement=Placement(topics, cluster, members, broker.ledgers),
         clusters=ClusterAdministration(store),
         sharing=sharing,
         failover=Failover(broker, tenants, users, topics.topics, sharing, links.transport),

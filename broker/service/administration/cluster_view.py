@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from broker.service.administration.routing import Owner, Routing, Silent
@@ -12,16 +13,20 @@ from broker.service.monitoring.history import KEPT_MS, BrokerSample, sum_of_brok
 from broker.service.monitoring.usage import TopicUsage, whole_topics
 from ledger.offload.generations import Generations
 from ledger.repair.roster import Roster
+from magnetar.admin.values import BookieInfo
 from magnetar.errors import LedgerNotFound
 from magnetar.ids import LedgerId
+from metadata.bookie_marks import marks_of
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.original import OriginalRepository
 from metadata.store import MetadataStore
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
+from tenants.members import bookie_info
 
 SAMPLING_MS: Final = 1_000
 """How long after its time a sample may still be missing at some broker."""
+BOOKIE_CENSUS_WAIT_S: Final = 2.0
 
 
 class ClusterUsage(NamedTuple):
@@ -110,15 +115,36 @@ class ClusterView:
                     for generation, size_bytes in sorted(objects.size_bytes.items())
                     if generation not in original.taken_over_by(now.own)
                 ]
+        bookies = sorted({*running, *await self._bookies.known()})
         return Servers(
             brokers=self._broker.directory.all(),
-            bookies=sorted({*running, *await self._bookies.known()}),
+            bookies=bookies,
             roster=roster,
             ledgers=await self._broker.ledger_census.counts(roster, census_wait_s),
             unclaimed_ledgers=sum(claim is Claim.OPEN for claim in claims.values()),
             ack_quorum=(await self._broker.resolver.of_cluster()).ack_quorum,
             older_objects=older,
+            marks=await marks_of(self._store, bookies),
         )
+
+    async def bookie_usage(self) -> list[BookieInfo]:
+        """Return all bookies with their ledgers and space, sorted by id."""
+        servers = await self.servers(BOOKIE_CENSUS_WAIT_S)
+        bookies = []
+        for name in servers.bookies:
+            running = servers.roster.running.get(name)
+            mark = servers.marks.get(name)
+            bookie = replace(
+                bookie_info(name, running, mark),
+                ledgers=servers.ledgers.by_bookie[name] if servers.ledgers else None,
+                stored_bytes=mark.stored_bytes if mark else None,
+            )
+            if running is not None and running.total_bytes:
+                bookie = replace(
+                    bookie, free_bytes=running.free_bytes, total_bytes=running.total_bytes
+                )
+            bookies.append(bookie)
+        return bookies
 
     async def ledger(self, ledger_id: int) -> LedgerMetadata | None:
         """Return a ledger's record. The caller must know that the principal may see its topic."""

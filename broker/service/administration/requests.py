@@ -33,6 +33,7 @@ from broker.service.administration.groups.routed import RoutedGroups
 from broker.service.administration.local import LocalAdministration
 from broker.service.administration.namespace_deletion import NamespaceDeletion
 from broker.service.administration.patterns import Patterns
+from broker.service.administration.placement import Placement
 from broker.service.administration.queues.exchanges import ExchangeAdministration
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
@@ -95,6 +96,7 @@ class AdministrationApi:
     search: TopicSearch
     trace: RoutedTrace
     cluster: ClusterView
+    placement: Placement
     diagnosis: Diagnosis
     schemas: SchemaRegistry
     subjects: SubjectContext

@@ -7,8 +7,8 @@ words what to start, and its command shows the state of the servers.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Container, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from broker.service.doctor.findings import (
@@ -26,6 +26,7 @@ from broker.service.monitoring.ledger_census import LedgerCounts
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
 from magnetar.ids import BookieId
+from metadata.bookie_marks import BookieMark
 from metadata.bookies import BookieRegistration
 from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
 from metadata.replication_lag import PeerLag
@@ -58,6 +59,8 @@ class Servers:
     unclaimed_ledgers: int
     ack_quorum: int = 1
     older_objects: Sequence[OlderObjects] = ()
+    marks: Mapping[BookieId, BookieMark] = field(default_factory=dict)
+    """What the bookies last reported, including the addresses of those that are down."""
 
 
 def of_servers(servers: Servers) -> Iterator[Finding]:
@@ -83,7 +86,7 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     yield from _of_protocols(servers.brokers)
     yield from _of_kafka_listeners(servers.brokers)
     for bookie in servers.bookies:
-        yield from _of_bookie(bookie, roster)
+        yield from _of_bookie(bookie, roster, servers.marks.get(bookie))
 
 
 def _of_protocols(brokers: Sequence[BrokerRegistration]) -> Iterator[Finding]:
@@ -207,7 +210,7 @@ def _of_older_objects(older: Sequence[OlderObjects]) -> Iterator[Finding]:
             yield finding(NOTE, whose, one.size_bytes, one.generation)
 
 
-def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
+def _of_bookie(bookie: BookieId, roster: Roster, mark: BookieMark | None) -> Iterator[Finding]:
     running, retire = roster.running.get(bookie), magnetar("cluster decommission", bookie)
     if bookie in roster.leaving:
         yield Finding(
@@ -219,12 +222,13 @@ def _of_bookie(bookie: BookieId, roster: Roster) -> Iterator[Finding]:
             retire,
         )
     elif running is None:
+        where = f" (it last ran at {mark.address})" if mark else ""
         yield Finding(
             WARNING,
             Code.BOOKIE_DOWN,
             f"bookie {bookie} is down",
             f"{_FEWER_COPIES} until they are copied to another bookie",
-            f"start it, or, if it is gone permanently, run `{retire}`",
+            f"start it{where}, or, if it is gone permanently, run `{retire}`",
             _LIST_BOOKIES,
         )
     elif running.read_only:

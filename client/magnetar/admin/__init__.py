@@ -16,7 +16,7 @@ Modules:
 - `users`: the users that are stored in the cluster.
 - `connections`, `connection_values`: the connections of clients.
 - `devices`, `device_values`: MQTT sessions and retained messages.
-- `topics`: topics.
+- `topics`, `placement_values`: topics, and the bookies that store them.
 - `subscriptions`: subscriptions and their backlogs.
 - `groups`, `group_values`: Kafka's consumer groups and share groups.
 - `messages`: looks up, searches and traces messages.

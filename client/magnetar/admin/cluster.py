@@ -86,12 +86,16 @@ class Bookies:
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
-    async def list(self) -> tuple[BookieInfo, ...]:
+    async def list(self, *, with_usage: bool = False) -> tuple[BookieInfo, ...]:
         """List the bookies of the cluster, including those that are down.
+
+        Args:
+            with_usage: Whether to add each bookie's ledgers and space. In a large cluster, the
+                ledgers are counted in the background, and a later call returns their number.
 
         Returns:
             The bookies, sorted by id.
         """
-        request = pb.ListBookiesRequest()
+        request = pb.ListBookiesRequest(with_usage=with_usage)
         reply = await invoke(self._transport, "ListBookies", request, pb.ListBookiesReply)
         return tuple(read(BookieInfo, one) for one in reply.bookies)

@@ -127,6 +127,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "TruncateTopic": Method("topics.truncate", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "UnloadTopic": Method("topics.unload", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "DeleteTopic": Method("topics.delete", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "GetTopicPlacement": Method("topics.stats", Effect.READ, Audit.NO, Lists.SHORT),
     "WhySpace": Method("topics.stats", Effect.READ, Audit.NO, Lists.SHORT),
     "CreateSubscription": Method("subscriptions.create", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "ListSubscriptions": Method("subscriptions.list", Effect.READ, Audit.NO, Lists.SHORT),

@@ -199,6 +199,7 @@ class Topics(_Blocking[AsyncTopics]):
     unload = _blocking(AsyncTopics.unload)
     delete = _blocking(AsyncTopics.delete)
     why_space = _blocking(AsyncTopics.why_space)
+    placement = _blocking(AsyncTopics.placement)
 
 
 class Subscriptions(_Blocking[AsyncSubscriptions]):

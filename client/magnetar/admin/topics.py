@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from magnetar.admin.codec import id_message, id_of, read
+from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement, check_range
 from magnetar.admin.topic_values import SpaceReport, TopicInfo, TopicPage, TopicStats
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
@@ -344,3 +345,24 @@ class Topics:
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "WhySpace", request, pb.WhySpaceReply)
         return read(SpaceReport, reply.report)
+
+    async def placement(
+        self, topic: str, *, offset: int = 0, limit: int = MAX_LEDGERS
+    ) -> TopicPlacement:
+        """Show which bookies store a topic.
+
+        Args:
+            topic: The name of a topic or of one partition.
+            offset: How many of the newest ledgers to skip.
+            limit: How many ledgers to return, at most 1,000. The newest are chosen.
+
+        Returns:
+            The ledgers, each with its fragments and their bookies.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+        """
+        check_range(offset=offset, limit=limit)
+        request = pb.TopicPlacementRequest(topic=full(topic), offset=offset, limit=limit)
+        reply = await invoke(self._transport, "GetTopicPlacement", request, pb.TopicPlacementReply)
+        return read(TopicPlacement, reply.placement)

@@ -189,6 +189,12 @@ class BookieInfo:
         address: Its storage address, as `host:port`. Empty while it is down.
         admin_address: Its HTTP address. Empty while it is down, or if it does not serve HTTP.
         rack: Its rack. Empty while it is down, or if it has none.
+        last_address: Where a bookie that is down ran last, if that is known.
+        ledgers: The number of ledgers that use it. This and the next three are None if they are
+            unknown, or if the usage was not asked for.
+        stored_bytes: The size of its copies of entries, as it last reported.
+        free_bytes: The approximate free space of its disk.
+        total_bytes: The size of its disk.
     """
 
     bookie_id: str
@@ -196,6 +202,11 @@ class BookieInfo:
     address: str
     admin_address: str
     rack: str
+    last_address: str = ""
+    ledgers: int | None = None
+    stored_bytes: int | None = None
+    free_bytes: int | None = None
+    total_bytes: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

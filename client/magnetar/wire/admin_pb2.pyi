@@ -5215,6 +5215,168 @@ class WhySpaceReply(_message.Message):
 Global___WhySpaceReply: _TypeAlias = WhySpaceReply  # noqa: Y015
 
 @_typing.final
+class TopicPlacementRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    LIMIT_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    offset: _builtins.int
+    """How many of the newest ledgers to skip."""
+    limit: _builtins.int
+    """0 means 1,000, which is the maximum."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        offset: _builtins.int = ...,
+        limit: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["limit", b"limit", "offset", b"offset", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicPlacementRequest: _TypeAlias = TopicPlacementRequest  # noqa: Y015
+
+@_typing.final
+class FragmentPlacement(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FIRST_ENTRY_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    BOOKIES_FIELD_NUMBER: _builtins.int
+    first_entry: _builtins.int
+    entries: _builtins.int
+    """-1 means unknown."""
+    @_builtins.property
+    def bookies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        first_entry: _builtins.int = ...,
+        entries: _builtins.int = ...,
+        bookies: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies", b"bookies", "entries", b"entries", "first_entry", b"first_entry"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FragmentPlacement: _TypeAlias = FragmentPlacement  # noqa: Y015
+
+@_typing.final
+class LedgerPlacement(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LEDGER_ID_FIELD_NUMBER: _builtins.int
+    PARTITION_FIELD_NUMBER: _builtins.int
+    USE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    OFFLOADED_FIELD_NUMBER: _builtins.int
+    WRITE_QUORUM_FIELD_NUMBER: _builtins.int
+    ACK_QUORUM_FIELD_NUMBER: _builtins.int
+    FRAGMENTS_FIELD_NUMBER: _builtins.int
+    ledger_id: _builtins.int
+    partition: _builtins.int
+    """-1 if the topic is not partitioned."""
+    use: _builtins.str
+    """As in LedgerSpace."""
+    state: _builtins.str
+    """"open", "in_recovery" or "closed"."""
+    entries: _builtins.int
+    """-1 means unknown."""
+    size_bytes: _builtins.int
+    """The size of one copy. 0 means unknown."""
+    offloaded: _builtins.bool
+    write_quorum: _builtins.int
+    ack_quorum: _builtins.int
+    @_builtins.property
+    def fragments(self) -> _containers.RepeatedCompositeFieldContainer[Global___FragmentPlacement]:
+        """Empty if only the object store has the ledger."""
+
+    def __init__(
+        self,
+        *,
+        ledger_id: _builtins.int = ...,
+        partition: _builtins.int = ...,
+        use: _builtins.str = ...,
+        state: _builtins.str = ...,
+        entries: _builtins.int = ...,
+        size_bytes: _builtins.int = ...,
+        offloaded: _builtins.bool = ...,
+        write_quorum: _builtins.int = ...,
+        ack_quorum: _builtins.int = ...,
+        fragments: _abc.Iterable[Global___FragmentPlacement] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack_quorum", b"ack_quorum", "entries", b"entries", "fragments", b"fragments", "ledger_id", b"ledger_id", "offloaded", b"offloaded", "partition", b"partition", "size_bytes", b"size_bytes", "state", b"state", "use", b"use", "write_quorum", b"write_quorum"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LedgerPlacement: _TypeAlias = LedgerPlacement  # noqa: Y015
+
+@_typing.final
+class TopicPlacement(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    LEDGERS_FIELD_NUMBER: _builtins.int
+    TOTAL_LEDGERS_FIELD_NUMBER: _builtins.int
+    BOOKIES_DOWN_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    total_ledgers: _builtins.int
+    @_builtins.property
+    def ledgers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerPlacement]: ...
+    @_builtins.property
+    def bookies_down(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        ledgers: _abc.Iterable[Global___LedgerPlacement] | None = ...,
+        total_ledgers: _builtins.int = ...,
+        bookies_down: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bookies_down", b"bookies_down", "ledgers", b"ledgers", "topic", b"topic", "total_ledgers", b"total_ledgers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicPlacement: _TypeAlias = TopicPlacement  # noqa: Y015
+
+@_typing.final
+class TopicPlacementReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    PLACEMENT_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def placement(self) -> Global___TopicPlacement: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        placement: Global___TopicPlacement | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "placement", b"placement"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "placement", b"placement"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicPlacementReply: _TypeAlias = TopicPlacementReply  # noqa: Y015
+
+@_typing.final
 class MessageIdData(_message.Message):
     """--- subscriptions"""
 
@@ -9254,12 +9416,16 @@ Global___PositionShareGroupReply: _TypeAlias = PositionShareGroupReply  # noqa: 
 class ListBookiesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    WITH_USAGE_FIELD_NUMBER: _builtins.int
+    with_usage: _builtins.bool
     def __init__(
         self,
+        *,
+        with_usage: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["with_usage", b"with_usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -9274,6 +9440,11 @@ class BookieInfo(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     ADMIN_ADDRESS_FIELD_NUMBER: _builtins.int
     RACK_FIELD_NUMBER: _builtins.int
+    LAST_ADDRESS_FIELD_NUMBER: _builtins.int
+    LEDGERS_FIELD_NUMBER: _builtins.int
+    STORED_BYTES_FIELD_NUMBER: _builtins.int
+    FREE_BYTES_FIELD_NUMBER: _builtins.int
+    TOTAL_BYTES_FIELD_NUMBER: _builtins.int
     bookie_id: _builtins.str
     state: _builtins.str
     """"writable", "read-only" or "down"."""
@@ -9281,6 +9452,13 @@ class BookieInfo(_message.Message):
     """Empty while the bookie is down."""
     admin_address: _builtins.str
     rack: _builtins.str
+    last_address: _builtins.str
+    """Set only while the bookie is down."""
+    ledgers: _builtins.int
+    """This and the next three need with_usage, and may be unknown."""
+    stored_bytes: _builtins.int
+    free_bytes: _builtins.int
+    total_bytes: _builtins.int
     def __init__(
         self,
         *,
@@ -9289,12 +9467,32 @@ class BookieInfo(_message.Message):
         address: _builtins.str = ...,
         admin_address: _builtins.str = ...,
         rack: _builtins.str = ...,
+        last_address: _builtins.str = ...,
+        ledgers: _builtins.int | None = ...,
+        stored_bytes: _builtins.int | None = ...,
+        free_bytes: _builtins.int | None = ...,
+        total_bytes: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_ledgers", b"_ledgers", "_stored_bytes", b"_stored_bytes", "_total_bytes", b"_total_bytes", "free_bytes", b"free_bytes", "ledgers", b"ledgers", "stored_bytes", b"stored_bytes", "total_bytes", b"total_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "admin_address", b"admin_address", "bookie_id", b"bookie_id", "rack", b"rack", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes", "_ledgers", b"_ledgers", "_stored_bytes", b"_stored_bytes", "_total_bytes", b"_total_bytes", "address", b"address", "admin_address", b"admin_address", "bookie_id", b"bookie_id", "free_bytes", b"free_bytes", "last_address", b"last_address", "ledgers", b"ledgers", "rack", b"rack", "state", b"state", "stored_bytes", b"stored_bytes", "total_bytes", b"total_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__free_bytes: _TypeAlias = _typing.Literal["free_bytes"]  # noqa: Y015
+    _WhichOneofArgType__free_bytes: _TypeAlias = _typing.Literal["_free_bytes", b"_free_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__ledgers: _TypeAlias = _typing.Literal["ledgers"]  # noqa: Y015
+    _WhichOneofArgType__ledgers: _TypeAlias = _typing.Literal["_ledgers", b"_ledgers"]  # noqa: Y015
+    _WhichOneofReturnType__stored_bytes: _TypeAlias = _typing.Literal["stored_bytes"]  # noqa: Y015
+    _WhichOneofArgType__stored_bytes: _TypeAlias = _typing.Literal["_stored_bytes", b"_stored_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__total_bytes: _TypeAlias = _typing.Literal["total_bytes"]  # noqa: Y015
+    _WhichOneofArgType__total_bytes: _TypeAlias = _typing.Literal["_total_bytes", b"_total_bytes"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__free_bytes) -> _WhichOneofReturnType__free_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ledgers) -> _WhichOneofReturnType__ledgers | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stored_bytes) -> _WhichOneofReturnType__stored_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__total_bytes) -> _WhichOneofReturnType__total_bytes | None: ...
 
 Global___BookieInfo: _TypeAlias = BookieInfo  # noqa: Y015
 

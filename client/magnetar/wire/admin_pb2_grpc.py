@@ -389,6 +389,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.WhySpaceReply.FromString,
                 _registered_method=True)
+        self.GetTopicPlacement = channel.unary_unary(
+                '/magnetar.v1.Admin/GetTopicPlacement',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicPlacementRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicPlacementReply.FromString,
+                _registered_method=True)
         self.CreateSubscription = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateSubscription',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateSubscriptionRequest.SerializeToString,
@@ -1325,6 +1330,13 @@ class AdminServicer(object):
 
     def WhySpace(self, request, context):
         """Returns a topic's ledgers, and the reasons why each is not yet deleted.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetTopicPlacement(self, request, context):
+        """Returns the ledgers of a topic, with the bookies of each fragment.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2328,6 +2340,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.WhySpace,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.WhySpaceReply.SerializeToString,
+            ),
+            'GetTopicPlacement': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTopicPlacement,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicPlacementRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicPlacementReply.SerializeToString,
             ),
             'CreateSubscription': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateSubscription,
@@ -4737,6 +4754,33 @@ class Admin(object):
             '/magnetar.v1.Admin/WhySpace',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.WhySpaceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTopicPlacement(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetTopicPlacement',
+            magnetar_dot_wire_dot_admin__pb2.TopicPlacementRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TopicPlacementReply.FromString,
             options,
             channel_credentials,
             insecure,

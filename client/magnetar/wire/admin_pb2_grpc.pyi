@@ -126,6 +126,8 @@ class AdminStub:
     DeleteTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DoneReply]
     WhySpace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.WhySpaceReply]
     """Returns a topic's ledgers, and the reasons why each is not yet deleted."""
+    GetTopicPlacement: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicPlacementRequest, _admin_pb2.TopicPlacementReply]
+    """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]
     ListSubscriptions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]
     SubscriptionStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]
@@ -375,6 +377,8 @@ class AdminAsyncStub(AdminStub):
     DeleteTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     WhySpace: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.WhySpaceReply]  # type: ignore[assignment]
     """Returns a topic's ledgers, and the reasons why each is not yet deleted."""
+    GetTopicPlacement: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicPlacementRequest, _admin_pb2.TopicPlacementReply]  # type: ignore[assignment]
+    """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListSubscriptions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     SubscriptionStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]  # type: ignore[assignment]
@@ -1047,6 +1051,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.WhySpaceReply, _abc.Awaitable[_admin_pb2.WhySpaceReply]]:
         """Returns a topic's ledgers, and the reasons why each is not yet deleted."""
+
+    @_abc_1.abstractmethod
+    def GetTopicPlacement(
+        self,
+        request: _admin_pb2.TopicPlacementRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TopicPlacementReply, _abc.Awaitable[_admin_pb2.TopicPlacementReply]]:
+        """Returns the ledgers of a topic, with the bookies of each fragment."""
 
     @_abc_1.abstractmethod
     def CreateSubscription(

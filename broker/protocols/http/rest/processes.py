@@ -24,6 +24,7 @@ from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from broker.protocols.http.rest.statistics import Details, Topic, topic_statistics
 from broker.protocols.http.rest.urls import urls_of
 from magnetar import __version__
+from magnetar.admin.values import BookieInfo
 from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNotFound
 from magnetar.setting import values_of
 from magnetar.topic import TopicName
@@ -149,6 +150,12 @@ async def _bookies(call: Call) -> Bookies:
     """List all bookies, including those that are down."""
     found = await call.administration.members.bookies()
     return Bookies(bookies=[Bookie(bookie_id=one.bookie_id) for one in found])
+
+
+@ROUTES.add("GET", "/admin/v2/bookies/usage", "cluster.get")
+async def _bookie_usage(call: Call) -> list[BookieInfo]:
+    """List all bookies with their addresses, ledgers and space."""
+    return await call.administration.cluster.bookie_usage()
 
 
 @ROUTES.add(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from pydantic import Field
@@ -10,6 +11,7 @@ from broker.protocols.http.rest.models import Model, PartitionedTopic, Position
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats, Traffic
 from magnetar.enums import ConsumerType
+from metadata.ledgers import LedgerMetadata
 
 TYPES: Final = {ConsumerType.KeyShared: "Key_Shared"}
 """The subscription types whose names differ in Pulsar."""
@@ -117,6 +119,7 @@ class Ledger(Model):
     size: int
     offloaded: bool
     bookkeeper_deleted: bool
+    metadata: str | None = None
 
 
 class Cursor(Model):
@@ -240,7 +243,21 @@ def partitioned_statistics(found: TopicStats, details: Details, *, each: bool) -
     )
 
 
-def internal_statistics(found: TopicStats, last: Position) -> Internal:
+def ledger_metadata(record: LedgerMetadata) -> str:
+    """Describe a ledger's record as text, which is the type that Pulsar's clients expect."""
+    ensembles = ", ".join(
+        f"{fragment.first_entry}=[{', '.join(fragment.ensemble)}]" for fragment in record.fragments
+    )
+    return (
+        f"LedgerMetadata{{ensembleSize={record.ensemble_size},"
+        f" writeQuorumSize={record.write_quorum}, ackQuorumSize={record.ack_quorum},"
+        f" state={record.state.name}, ensembles={{{ensembles}}}}}"
+    )
+
+
+def internal_statistics(
+    found: TopicStats, last: Position, metadata: Mapping[int, str] | None = None
+) -> Internal:
     """Convert a topic's storage statistics. `last` is the position of its newest entry."""
     return Internal(
         number_of_entries=found.entries,
@@ -255,6 +272,7 @@ def internal_statistics(found: TopicStats, last: Position) -> Internal:
                 size=one.size_bytes,
                 offloaded=one.offloaded,
                 bookkeeper_deleted=one.store_only,
+                metadata=metadata.get(one.ledger_id) if metadata else None,
             )
             for one in found.ledgers
         ],

@@ -30,10 +30,12 @@ from broker.protocols.http.rest.statistics import (
     PartitionedInternal,
     Topic,
     internal_statistics,
+    ledger_metadata,
     partitioned_statistics,
     topic_statistics,
 )
 from broker.service.administration.limits import PAGE_ITEMS_MAX
+from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement
 from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
 from magnetar.errors import (
     InvalidArgument,
@@ -44,6 +46,7 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
+from metadata.batching import in_batches
 
 ROUTES: Final = RouteTable()
 NAMESPACE: Final = "/admin/v2/{domain}/{tenant}/{namespace}"
@@ -250,11 +253,36 @@ async def _last_id(call: Call) -> MessageId | None:
     return next(iter(await call.administration.topics.messages.last_ids(call.topic)), None)
 
 
-@ROUTES.add("GET", f"{TOPIC}/internalStats", "topics.stats")
+class LedgerRange(Model):
+    """Selects ledgers, counted from the newest."""
+
+    offset: int = 0
+    limit: int = MAX_LEDGERS
+
+
+@ROUTES.add("GET", f"{TOPIC}/placement", "topics.stats", query=LedgerRange)
+async def _placement(call: Call) -> TopicPlacement:
+    """Get the ledgers of a topic, with the bookies of each fragment."""
+    return await call.administration.placement.of_topic(
+        call.topic, offset=call.query.offset, limit=call.query.limit
+    )
+
+
+class WithMetadata(Model):
+    """`metadata` adds the quorums and the bookies of each ledger."""
+
+    metadata: bool = False
+
+
+@ROUTES.add("GET", f"{TOPIC}/internalStats", "topics.stats", query=WithMetadata)
 async def _internal_statistics(call: Call) -> Internal:
     """Get the ledgers and cursors of a topic."""
     last = position_of(await _last_id(call))
-    return internal_statistics(await _stats(call), last)
+    stats = await _stats(call)
+    ledger_ids = [ledger.ledger_id for ledger in stats.ledgers if call.query.metadata]
+    records = in_batches(call.administration.cluster.ledger, ledger_ids)
+    metadata = {ledger_id: ledger_metadata(record) async for ledger_id, record in records if record}
+    return internal_statistics(stats, last, metadata)
 
 
 @ROUTES.add("GET", f"{TOPIC}/partitioned-internalStats", "topics.stats")

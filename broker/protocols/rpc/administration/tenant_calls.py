@@ -19,6 +19,7 @@ class TenantCalls:
         self._limits = administration.tenant_limits
         self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
+        self._cluster = administration.cluster
         self._members = administration.members
 
     async def CreateTenant(self, request: pb.CreateTenantRequest, reply: pb.TenantReply) -> None:
@@ -114,9 +115,10 @@ class TenantCalls:
         for one in await self._members.brokers():
             fill(reply.brokers.add(), one)
 
-    async def ListBookies(self, _: pb.ListBookiesRequest, reply: pb.ListBookiesReply) -> None:
-        for one in await self._members.bookies():
-            fill(reply.bookies.add(), one)
+    async def ListBookies(self, request: pb.ListBookiesRequest, reply: pb.ListBookiesReply) -> None:
+        list_bookies = self._cluster.bookie_usage if request.with_usage else self._members.bookies
+        for bookie in await list_bookies():
+            fill(reply.bookies.add(), bookie)
 
 
 def _level(

@@ -7,6 +7,7 @@ from typing import Protocol
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.routing import OwnerAdministration
 from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
+from magnetar.admin.placement_values import MAX_LEDGERS
 from magnetar.admin.schedule import OUTCOME
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.admin.topics import MAX_INT64
@@ -28,6 +29,7 @@ class TopicCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._topics = administration.topics
         self._here: OwnerAdministration = administration.here
+        self._placement = administration.placement
         self._clock = administration.clock
         self._subscribing = administration.subscribing
         self._patterns = administration.patterns
@@ -113,6 +115,14 @@ class TopicCalls:
 
     async def WhySpace(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
         fill(reply.report, await self._for(request).topics.why_space(request.topic))
+
+    async def GetTopicPlacement(
+        self, request: pb.TopicPlacementRequest, reply: pb.TopicPlacementReply
+    ) -> None:
+        placement = await self._placement.of_topic(
+            request.topic, offset=request.offset, limit=request.limit or MAX_LEDGERS
+        )
+        fill(reply.placement, placement)
 
     # --- subscriptions
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -10,7 +10,10 @@ from magnetar.cli.admin.arguments import administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.printing import dump, plain, table
+from magnetar.cli.printing import dump, plain, size, table
+
+if TYPE_CHECKING:
+    from magnetar.admin.values import BookieInfo
 
 brokers = typer.Typer(
     help="List, drain and resume brokers.", no_args_is_help=True, rich_markup_mode=None
@@ -86,7 +89,21 @@ def resume(broker: Broker, url: ServiceUrl = DEFAULT_URL) -> None:
 @bookies.command("list")
 @with_json_switch
 def list_bookies(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List all bookies, including those that are down."""
+    """List all bookies with their ledgers and space, including those that are down."""
     with administration(url) as admin:
-        found = admin.bookies.list()
-    dump(output, found) if output.structured else table(map(plain, found), "no bookies")
+        found = admin.bookies.list(with_usage=True)
+    dump(output, found) if output.structured else table(map(_bookie_row, found), "no bookies")
+
+
+def _bookie_row(bookie: BookieInfo) -> dict[str, object]:
+    return {
+        "bookie_id": bookie.bookie_id,
+        "state": bookie.state,
+        "address": bookie.address,
+        "admin_address": bookie.admin_address,
+        "rack": bookie.rack,
+        "ledgers": "" if bookie.ledgers is None else bookie.ledgers,
+        "stored": "" if bookie.stored_bytes is None else size(bookie.stored_bytes),
+        "free": "" if bookie.free_bytes is None else size(bookie.free_bytes),
+        "last_address": bookie.last_address,
+    }

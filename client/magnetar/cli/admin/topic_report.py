@@ -11,6 +11,7 @@ from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
     from magnetar.admin.backlog_rows import BacklogRow
+    from magnetar.admin.placement_values import TopicPlacement
     from magnetar.admin.topic_values import (
         Holder,
         LedgerSpace,
@@ -299,6 +300,33 @@ def report_space(report: SpaceReport) -> None:
         )
     if report.running_backup:
         line(f"Backup {report.running_backup} is running, so deleted ledgers still take space.")
+
+
+def report_placement(placement: TopicPlacement) -> None:
+    """Print a row for each fragment of a topic's ledgers, and for each copy in the object store."""
+    down = {name: f"{name} (down)" for name in placement.bookies_down}
+    rows = []
+    for ledger in placement.ledgers:
+        common = {
+            **({"partition": ledger.partition} if ledger.partition >= 0 else {}),
+            "ledger": ledger.ledger_id,
+            "of": ledger.use,
+            "state": ledger.state,
+        }
+        for fragment in ledger.fragments:
+            rows.append(
+                {
+                    **common,
+                    "first entry": fragment.first_entry,
+                    "entries": "unknown" if fragment.entries < 0 else fragment.entries,
+                    "copies": ledger.write_quorum,
+                    "stored on": [down.get(name, name) for name in fragment.bookies],
+                }
+            )
+        if ledger.offloaded:
+            whole = {"first entry": 0, "entries": ledger.entries, "copies": 1}
+            rows.append({**common, **whole, "stored on": "the object store"})
+    table(rows, "no ledgers")
 
 
 def _tier(ledger: LedgerSpace) -> str:

@@ -9,7 +9,7 @@ import typer
 
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Yes, administration, confirm
-from magnetar.cli.admin.topic_report import report, report_space
+from magnetar.cli.admin.topic_report import report, report_placement, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
 from magnetar.cli.printing import counted, dump, names, record, size, table, when
@@ -191,6 +191,23 @@ def why_space(
     with administration(url) as admin:
         found = admin.topics.why_space(topic)
     dump(output, found) if output.structured else report_space(found)
+
+
+@app.command()
+@with_json_switch
+def placement(
+    topic: Topic,
+    offset: Annotated[int, typer.Option(min=0, help="Skip this many of the newest ledgers.")] = 0,
+    limit: Annotated[int, typer.Option(min=1, help="Show at most this many ledgers.")] = 1_000,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show which bookies store each fragment of a topic's ledgers."""
+    with administration(url) as admin:
+        found = admin.topics.placement(topic, offset=offset, limit=limit)
+    dump(output, found) if output.structured else report_placement(found)
+    if (older := found.total_ledgers - offset - limit) > 0:
+        typer.echo(f"--offset {offset + limit} shows {counted(older, 'older ledger')}", err=True)
 
 
 @app.command()

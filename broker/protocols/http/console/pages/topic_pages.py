@@ -23,6 +23,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.connection_pages import producer_listing
+from broker.service.administration.placement import ledgers_of
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.backlog_rows import backlog_rows
@@ -183,11 +184,7 @@ def _backlog_of(stats: TopicStats) -> int:
 async def _storage(call: Call) -> Values:
     api = call.administration
     report = await api.topics.topics.why_space(call.topic)
-    spaces = [
-        (TopicName.parse(part.topic).partition, one)
-        for part in report.partitions or (report,)
-        for one in part.ledgers
-    ]
+    spaces = ledgers_of(report)
     columns = {
         "use": lambda one: one[1].use,
         "ledger": lambda one: one[1].ledger_id,
