@@ -33,7 +33,8 @@ def commands() -> str:
         "",
         "## Global options",
         "",
-        "These options go before the command, as in `magnetar --context prod read orders`.",
+        "These options go before the command, as in `magnetar --context prod read orders`. A"
+        " command that connects to a broker takes them, and `--url`, in any position.",
         *_parameters(root, set()),
     ]
     for name in sorted(root.command.commands):
@@ -108,6 +109,8 @@ def _parameters(context: Any, omitted: set[str]) -> Iterator[str]:
         if one.param_type_name == "argument":
             name = _placeholder(one)
         meaning, *notes = re.split(r"(?:^|  )\[(.*?)\](?=  |$)", text)
+        if not one.show_envvar and isinstance(one.envvar, list):  # the others are former names
+            notes.insert(0, f"env var: {one.envvar[0]}")
         details = "; ".join(filter(None, notes))
         details = re.sub(r"env var: ([\w, ]+)", r"`\1`", details)
         name = name.replace("|", "\\|")

@@ -12,6 +12,8 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `options`: options that several commands share.
 - `parsing`: parsers for option values and the settings file.
 - `connected`: creates a command's client, and suggests corrections for misspelt topic names.
+- `help_pages`: groups the commands in `--help`, and hides the usual variables.
+- `usage_hints`: adds hints to usage errors.
 - `formats`: the output format options.
 - `printing`: prints tables, records, JSON and YAML.
 - `terminal`: escapes control characters in the output.

@@ -7,15 +7,15 @@ import os
 import re
 import sys
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, ClassVar, Final
 
 import typer
-from typer.core import TyperGroup
 
 from magnetar import __version__, errors
 from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
+from magnetar.cli.help_pages import TaskGroup, prepare_help
 from magnetar.cli.messaging import (
     consume,
     dlq,
@@ -33,11 +33,14 @@ from magnetar.cli.operating import backup, config, doctor, ledger_tools, restore
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
+from magnetar.cli.options import DEFAULT_URL
 from magnetar.cli.parsing.bash_words import whole_words
+from magnetar.cli.parsing.option_order import reordered
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.words import canonical_spelling
 from magnetar.cli.plugins import add_plugins
 from magnetar.cli.terminal import guarded_output
+from magnetar.cli.usage_hints import UsageError, add_hint
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
 from magnetar.links.trust import TRUST_VARIABLE
 
@@ -45,27 +48,58 @@ UNREACHABLE_HINT: Final = (
     "; is it running there, and is the address right? `magnetar standalone --data DIR` starts a"
     " server, and --url, MAGNETAR_SERVICE_URL or --metadata selects another address"
 )
+EPILOG: Final = f"""\
+--url selects the cluster, and is {DEFAULT_URL} by default. It and the other connection options may
+come before or after the command.
+
+Each option can also be set in the variable MAGNETAR_<COMMAND>_<OPTION>, such as
+MAGNETAR_BROKER_PORT or MAGNETAR_TOKEN_FILE, unless its help names another variable.
+
+\b
+Each broker also serves these pages on its --http-port:
+  http://localhost:8080/console   the web console
+  http://localhost:8080/docs      the REST API, whose calls are in /admin/v2
+"""
 _KUBERNETES_VARIABLE: Final = re.compile(
     r"MAGNETAR_(\w+_)?(SERVICE_(HOST|PORT)|PORT_\d+_(TCP|UDP|SCTP))"
 )
 
 
-class Commands(TyperGroup):
+class Commands(TaskGroup):
     """The root command group.
 
     If the user forgets `admin` before a command, the error message suggests the full command.
     """
 
+    tasks: ClassVar = {
+        "Try it on this machine": ("standalone", "local"),
+        "Send and receive": ("produce", "consume", "pull", "request", "worker", "exchanges"),
+        "Look at messages": ("read", "search", "trace", "dlq"),
+        "Administer": ("admin", "export", "apply", "context"),
+        "Check and measure": ("doctor", "perf", "fsck", "ledger", "bookie scan"),
+        "Run servers": ("broker", "bookie", "metadata", "cluster", "config"),
+        "Create credentials": ("token", "users"),
+        "Back up and restore": ("backup", "restore", "metadata export", "metadata import"),
+    }
+
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command, with Typer's expansion of `*`, `~` and `$` on Windows turned off."""
         return super().main(*args, **(options | {"windows_expand_args": False}))
 
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse the global options, wherever they are."""
+        line = reordered(ctx, args)
+        prepare_help(line.commands)
+        return super().parse_args(ctx, line.words)
+
     def invoke(self, ctx: Any) -> Any:
-        """Run the command, abridging oversized values in usage errors."""
+        """Run the command, adding hints to usage errors and abridging oversized values in them."""
         try:
             return super().invoke(ctx)
-        except typer.BadParameter as error:
-            error.message = abridged(error.message)
+        except UsageError as error:
+            if isinstance(error, typer.BadParameter):
+                error.message = abridged(error.message)
+            add_hint(error)
             raise
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
@@ -87,6 +121,7 @@ app = typer.Typer(
     name="magnetar",
     cls=Commands,
     help="Publish, consume and run a Magnetar cluster.",
+    epilog=EPILOG,
     no_args_is_help=True,
     context_settings={
         "auto_envvar_prefix": "MAGNETAR",

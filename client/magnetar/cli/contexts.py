@@ -21,7 +21,7 @@ from magnetar.authentication import (
 from magnetar.cli import completion
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.parsing.option_sources import source_of
-from magnetar.cli.printing import dump, table
+from magnetar.cli.printing import dump, note, table
 from magnetar.cli.saved_contexts import PASSWORDS, URL_VARIABLE, SavedContexts
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.small_files import decoded
@@ -138,6 +138,8 @@ def add(
     saved.write()
     if saved.current != name:
         typer.echo(f"saved; `magnetar context use {name}` makes it the current one", err=True)
+    else:
+        note(f"replaced the current context {name}")
 
 
 @app.command()
@@ -153,6 +155,7 @@ def use(
         saved.named(name)
     saved.current = name
     saved.write()
+    note(f"the current context is {name}" if name else "there is no current context now")
     _warn_of_overrides()
 
 
@@ -194,3 +197,4 @@ def remove(name: Annotated[str, _NAME]) -> None:
     if saved.current == name:
         saved.current = ""
     saved.write()
+    note(f"removed context {name}")

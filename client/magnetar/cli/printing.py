@@ -99,6 +99,23 @@ def line(text: str) -> None:
     typer.echo(escaped(text))
 
 
+def note(text: str) -> None:
+    """Print one line on stderr, with control characters escaped."""
+    typer.echo(escaped(text), err=True)
+
+
+def report_result(output: Format, text: str, /, **values: Any) -> None:
+    """Print a command's result on stdout: the text for people, or the values for programs."""
+    dump(output, values) if output.structured else line(text)
+
+
+def report_change(output: Format, text: str, /, **values: Any) -> None:
+    """Say on stderr what a command did. Only JSON and YAML, with the values, go to stdout."""
+    note(text)
+    if output.structured:
+        dump(output, values)
+
+
 def indented(content: str, indent: str) -> None:
     """Print a payload indented, so that its lines cannot be mistaken for the command's output."""
     for one in content.splitlines():

@@ -17,7 +17,7 @@ from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, line, record, table, when
+from magnetar.cli.printing import dump, line, record, report_result, table, when
 from magnetar.errors import InvalidArgument
 from magnetar.identity import token_id
 
@@ -126,21 +126,27 @@ def explain(
 
 
 @app.command()
-def revoke(file: File = "", id: Id = "", url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def revoke(
+    file: File = "", id: Id = "", output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Revoke a token. Its clients are disconnected within 2 s."""
     id, expires_ms = _id_and_expiry(file, id)
     with administration(url) as admin:
         admin.access.revoke_token(id, expires_ms)
-    typer.echo(f"revoked token {id}")
+    report_result(output, f"revoked token {id}", token_id=id)
 
 
 @app.command()
-def restore(file: File = "", id: Id = "", url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def restore(
+    file: File = "", id: Id = "", output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Undo the revocation of a token."""
     id, _ = _id_and_expiry(file, id)
     with administration(url) as admin:
         admin.access.restore_token(id)
-    typer.echo(f"token {id} is not revoked")
+    report_result(output, f"token {id} is not revoked", token_id=id)
 
 
 @app.command()

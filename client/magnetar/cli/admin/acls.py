@@ -11,7 +11,7 @@ from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.cli.admin.arguments import Namespace, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, plain, table
+from magnetar.cli.printing import dump, plain, report_result, table
 
 app = typer.Typer(help="Create, list and delete ACLs.", no_args_is_help=True, rich_markup_mode=None)
 Principal = Annotated[str, typer.Option(help="Only this principal, such as User:billing.")]
@@ -26,6 +26,7 @@ Host = Annotated[str, typer.Option(help="Only this host.")]
 
 
 @app.command()
+@with_json_switch
 def create(
     namespace: Namespace,
     principal: Annotated[
@@ -51,6 +52,7 @@ def create(
     ] = False,
     deny: Annotated[bool, typer.Option("--deny", help="Deny instead of allowing.")] = False,
     host: Annotated[str, typer.Option(help="IP address of the clients, or * for all.")] = "*",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Allow or deny operations on a topic, group or transactional id.
@@ -62,7 +64,7 @@ def create(
     acls = [Acl(principal, x.strip(), resource_type, name, *rest) for x in operations.split(",")]
     with administration(url) as admin:
         admin.acls.create(namespace, acls)
-    typer.echo(f"created ACLs: {len(acls)}")
+    report_result(output, f"created ACLs: {len(acls)}", namespace=namespace, acls=acls)
 
 
 @app.command("list")

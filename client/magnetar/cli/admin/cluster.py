@@ -14,6 +14,7 @@ from magnetar.cli.printing import dump, plain, size, table
 
 if TYPE_CHECKING:
     from magnetar.admin.values import BookieInfo
+from magnetar.cli.printing import report_result
 
 brokers = typer.Typer(
     help="List, drain and resume brokers.", no_args_is_help=True, rich_markup_mode=None
@@ -57,6 +58,7 @@ def show_load(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 
 
 @brokers.command()
+@with_json_switch
 def drain(
     broker: Broker,
     timeout_s: Annotated[
@@ -67,6 +69,7 @@ def drain(
             help="Fail if topics remain after this time. Draining continues.",
         ),
     ] = 300,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move all topics of a broker to other brokers.
@@ -75,15 +78,18 @@ def drain(
     """
     with administration(url) as admin:
         admin.brokers.drain(broker, timeout_seconds=timeout_s)
-    typer.echo(f"{broker} has no topics and can be stopped")
+    report_result(output, f"{broker} has no topics and can be stopped", broker=broker)
 
 
 @brokers.command()
-def resume(broker: Broker, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def resume(
+    broker: Broker, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Let a drained broker accept topics again."""
     with administration(url) as admin:
         admin.brokers.resume(broker)
-    typer.echo(f"{broker} accepts topics again")
+    report_result(output, f"{broker} accepts topics again", broker=broker)
 
 
 @bookies.command("list")

@@ -12,7 +12,7 @@ from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, plain, table, when
+from magnetar.cli.printing import dump, plain, report_result, table, when
 from magnetar.cluster_names import DEFAULT_CLUSTER
 from magnetar.errors import OperationTimeout
 
@@ -60,14 +60,16 @@ def list_clusters(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT
 
 
 @app.command()
-def rename(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def rename(name: Name, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Set this cluster's name. The name is permanent once the cluster has had a peer."""
     with administration(url) as admin:
         admin.clusters.rename(name)
-    typer.echo(f"this cluster is now called {name}")
+    report_result(output, f"this cluster is now called {name}", cluster=name)
 
 
 @app.command()
+@with_json_switch
 def create(
     name: Name,
     peer_url: Annotated[str, _PEER_URL],
@@ -77,6 +79,7 @@ def create(
     peer_certificate: Certificate = None,
     peer_key: Key = None,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Register a peer cluster. Use the name that the peer uses for itself."""
@@ -97,10 +100,11 @@ def create(
             tls_certificate=peer_certificate,
             tls_key=peer_key,
         )
-    typer.echo(f"registered cluster {name}")
+    report_result(output, f"registered cluster {name}", cluster=name)
 
 
 @app.command()
+@with_json_switch
 def update(
     name: Name,
     peer_url: Annotated[str | None, _PEER_URL] = None,
@@ -109,6 +113,7 @@ def update(
     peer_trust_certs: TrustCerts = None,
     peer_certificate: Certificate = None,
     peer_key: Key = None,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Change how brokers connect to a peer. An empty value removes an option."""
@@ -122,15 +127,16 @@ def update(
             tls_certificate=peer_certificate,
             tls_key=peer_key,
         )
-    typer.echo(f"updated cluster {name}")
+    report_result(output, f"updated cluster {name}", cluster=name)
 
 
 @app.command()
-def delete(name: Name, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def delete(name: Name, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Remove a peer cluster."""
     with administration(url) as admin:
         admin.clusters.delete(name)
-    typer.echo(f"deleted cluster {name}")
+    report_result(output, f"deleted cluster {name}", cluster=name)
 
 
 @app.command()

@@ -13,7 +13,15 @@ from magnetar.cli.admin.arguments import administration
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, line, record, size, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    record,
+    report_result,
+    size,
+    table,
+    when,
+)
 from magnetar.errors import ConnectionFailed, InvalidArgument
 
 app = typer.Typer(
@@ -97,10 +105,12 @@ def get(
 
 
 @app.command()
+@with_json_switch
 def close(
     connection_id: Annotated[str, typer.Argument(metavar="[ID]", help="Id from `list`.")] = "",
     user: User = "",
     tenant: Tenant = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Close one connection, or all connections of a user."""
@@ -109,10 +119,10 @@ def close(
     with administration(url) as admin:
         if connection_id:
             admin.connections.close(connection_id, tenant=tenant)
-            line(f"closed connection {connection_id}")
+            report_result(output, f"closed connection {connection_id}", closed=1)
             return
         result = admin.connections.close_user(user, tenant=tenant)
-    line(f"closed {counted(result.closed, 'connection')}")
+    report_result(output, f"closed {counted(result.closed, 'connection')}", closed=result.closed)
     if result.unanswered:
         raise ConnectionFailed(f"the user may have more connections: {_reasons(result.unanswered)}")
 

@@ -10,7 +10,17 @@ from magnetar.cli.admin.arguments import NamespaceOption, Yes, administration, c
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, indented, line, record, size, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    indented,
+    line,
+    record,
+    report_result,
+    size,
+    table,
+    when,
+)
 from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
@@ -151,16 +161,27 @@ def _details(device: Device) -> dict[str, object]:
 
 
 @app.command()
-def disconnect(client_id: ClientId, topic: Topic = "mqtt", url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def disconnect(
+    client_id: ClientId,
+    topic: Topic = "mqtt",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """Close a client's connection. Its will is published, and a session with an expiry stays."""
     with administration(url) as admin:
         admin.devices.disconnect(client_id, topic=topic)
-    line(f"disconnected {client_id}")
+    report_result(output, f"disconnected {client_id}", client_id=client_id)
 
 
 @app.command("end-session")
+@with_json_switch
 def end_session(
-    client_id: ClientId, topic: Topic = "mqtt", yes: Yes = False, url: ServiceUrl = DEFAULT_URL
+    client_id: ClientId,
+    topic: Topic = "mqtt",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """End a session, drop its backlog, and publish its will."""
     with administration(url) as admin:
@@ -169,7 +190,12 @@ def end_session(
         backlog = counted(found.backlog_messages, "message")
         confirm(yes, f"deletes {subscriptions} and a backlog of {backlog}", escaped(client_id))
         messages = admin.devices.end_session(client_id, topic=topic)
-    line(f"ended the session of {client_id}, with a backlog of {counted(messages, 'message')}")
+    report_result(
+        output,
+        f"ended the session of {client_id}, with a backlog of {counted(messages, 'message')}",
+        client_id=client_id,
+        messages=messages,
+    )
 
 
 @app.command("list-retained")
@@ -237,11 +263,16 @@ def get_retained(
 
 
 @app.command("delete-retained")
+@with_json_switch
 def delete_retained(
-    mqtt_topic: MqttTopic, topic: Topic = "mqtt", yes: Yes = False, url: ServiceUrl = DEFAULT_URL
+    mqtt_topic: MqttTopic,
+    topic: Topic = "mqtt",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a retained message. Connected subscribers get an empty message."""
     confirm(yes, "deletes 1 retained message", escaped(mqtt_topic))
     with administration(url) as admin:
         admin.devices.delete_retained(mqtt_topic, topic=topic)
-    line(f"deleted the retained message of {mqtt_topic}")
+    report_result(output, f"deleted the retained message of {mqtt_topic}", mqtt_topic=mqtt_topic)

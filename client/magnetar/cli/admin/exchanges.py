@@ -21,7 +21,15 @@ from magnetar.cli.admin.paging import note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
-from magnetar.cli.printing import dump, names, plain, record, table, when
+from magnetar.cli.printing import (
+    dump,
+    names,
+    plain,
+    record,
+    report_change,
+    table,
+    when,
+)
 
 app = typer.Typer(
     help="Manage exchanges and their bindings.", no_args_is_help=True, rich_markup_mode=None
@@ -66,6 +74,7 @@ def get(
 
 
 @app.command()
+@with_json_switch
 def create(
     exchange: Exchange,
     kind: Annotated[
@@ -82,6 +91,7 @@ def create(
     ] = False,
     argument: Arguments = None,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create an exchange, unless an equal one exists.
@@ -99,9 +109,11 @@ def create(
             arguments=arguments,
             namespace=namespace,
         )
+    report_change(output, f"declared exchange {exchange}", namespace=namespace, exchange=exchange)
 
 
 @app.command()
+@with_json_switch
 def delete(
     exchange: Exchange,
     if_unused: Annotated[
@@ -109,15 +121,18 @@ def delete(
     ] = False,
     yes: Yes = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete an exchange with its bindings and its delayed messages."""
     confirm(yes, f"deletes {exchange} with its bindings and delayed messages", exchange)
     with administration(url) as admin:
         admin.exchanges.delete(exchange, if_unused=if_unused, namespace=namespace)
+    report_change(output, f"deleted exchange {exchange}", namespace=namespace, exchange=exchange)
 
 
 @app.command()
+@with_json_switch
 def bind(
     exchange: Exchange,
     destination: Destination,
@@ -125,6 +140,7 @@ def bind(
     argument: Arguments = None,
     to_exchange: ToExchange = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Bind a queue or another exchange to an exchange.
@@ -142,9 +158,18 @@ def bind(
             to_exchange=to_exchange,
             namespace=namespace,
         )
+    report_change(
+        output,
+        f"bound {destination} to {exchange} with the key {routing_key!r}",
+        namespace=namespace,
+        exchange=exchange,
+        destination=destination,
+        routing_key=routing_key,
+    )
 
 
 @app.command()
+@with_json_switch
 def unbind(
     exchange: Exchange,
     destination: Destination,
@@ -152,6 +177,7 @@ def unbind(
     argument: Arguments = None,
     to_exchange: ToExchange = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Remove the binding that has exactly these values."""
@@ -165,6 +191,14 @@ def unbind(
             to_exchange=to_exchange,
             namespace=namespace,
         )
+    report_change(
+        output,
+        f"unbound {destination} from {exchange} for the key {routing_key!r}",
+        namespace=namespace,
+        exchange=exchange,
+        destination=destination,
+        routing_key=routing_key,
+    )
 
 
 @app.command()

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from collections.abc import MutableMapping
-from typing import Any
+from typing import Any, ClassVar
 
 import typer
-from typer.core import TyperGroup
 
+from magnetar.cli.help_pages import TaskGroup
 from magnetar.cli.parsing.words import noun_forms
 
 
-class LazyGroup(TyperGroup):
+class LazyGroup(TaskGroup):
     """A command group that imports `magnetar.cli.admin.commands` on first use."""
 
+    tasks: ClassVar = {
+        "Tenants and policies": ("tenants", "namespaces", "policies"),
+        "Topics": ("topics", "subscriptions", "messages", "schedule", "schemas", "transactions"),
+        "Kafka, RabbitMQ and MQTT": ("groups", "exchanges", "queues", "devices"),
+        "Users and access": ("users", "permissions", "acls", "access", "connections"),
+        "Servers and sites": ("brokers", "bookies", "events", "ledgers", "clusters"),
+    }
     _own: MutableMapping[str, Any] | None = None
 
     @property
@@ -41,6 +48,6 @@ app = typer.Typer(cls=LazyGroup, no_args_is_help=True, rich_markup_mode=None)
 def _admin() -> None:
     """Administer topics, subscriptions, policies and clusters.
 
-    Any broker can serve any command. Results are printed as text, or as JSON or YAML with -o.
+    Any broker can serve any command. Results are printed as text, or with --json or -o yaml.
     Commands that delete or skip messages ask for confirmation unless --yes is given.
     """

@@ -12,7 +12,15 @@ from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.times import past_ms
-from magnetar.cli.printing import counted, dump, line, record, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    line,
+    record,
+    report_change,
+    table,
+    when,
+)
 from magnetar.errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -217,13 +225,16 @@ def _show(preview: OffsetReset) -> None:
 
 
 @app.command()
+@with_json_switch
 def delete(
     group: Group,
     namespace: NamespaceOption = DEFAULT,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a group that has no members, with its offsets."""
     confirm(yes, f"deletes group {group} of {namespace}, and gives up its backlog", group)
     with administration(url) as admin:
         admin.groups.delete(group, namespace=namespace)
+    report_change(output, f"deleted group {group}", namespace=namespace, group=group)

@@ -9,7 +9,7 @@ import typer
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, plain, table, when
+from magnetar.cli.printing import counted, dump, plain, report_change, report_result, table, when
 
 app = typer.Typer(
     help="Recover ledgers that restored metadata does not list.",
@@ -40,6 +40,7 @@ def unclaimed(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 
 
 @app.command()
+@with_json_switch
 def adopt(
     ledgers: LedgerIds,
     topic: Annotated[str, typer.Option("--topic", help="Name of the topic to create.")],
@@ -49,6 +50,7 @@ def adopt(
             "--skip-transactional", help="Accept that no message of a transaction is delivered."
         ),
     ] = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a topic from ledgers that belonged to one topic.
@@ -59,11 +61,17 @@ def adopt(
     with administration(url) as admin:
         count = admin.ledgers.adopt(ledgers, topic, skip_transactional=skip_transactional)
     skipped = ", including those that are skipped" if skip_transactional else ""
-    typer.echo(f"{topic} has {count} messages{skipped}")
+    report_result(output, f"{topic} has {count} messages{skipped}", topic=topic, messages=count)
 
 
 @app.command()
-def drop(ledgers: LedgerIds, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def drop(
+    ledgers: LedgerIds,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """Delete unclaimed ledgers permanently.
 
     \b
@@ -73,9 +81,11 @@ def drop(ledgers: LedgerIds, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) ->
     confirm(yes, f"deletes all data in ledger {named}", named)
     with administration(url) as admin:
         admin.ledgers.drop(ledgers)
+    report_change(output, f"deleted ledger {named}", ledgers=ledgers)
 
 
 @app.command()
+@with_json_switch
 def take_over(
     generations: Annotated[
         list[str] | None,
@@ -86,6 +96,7 @@ def take_over(
         ),
     ] = None,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Take over the objects from before a restore.
@@ -96,4 +107,4 @@ def take_over(
     confirm(yes, "deletes messages of the original cluster, if that still runs", "take-over")
     with administration(url) as admin:
         count = admin.ledgers.take_over(generations or ())
-    typer.echo(f"took over {counted(count, 'object')}")
+    report_result(output, f"took over {counted(count, 'object')}", objects=count)

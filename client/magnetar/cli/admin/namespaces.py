@@ -11,7 +11,7 @@ from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, names, plain, record
+from magnetar.cli.printing import dump, names, plain, record, report_change
 
 app = typer.Typer(
     help="Manage namespaces, which group topics and policies.",
@@ -73,8 +73,15 @@ def get(
 
 
 @app.command()
-def delete(namespace: Namespace, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def delete(
+    namespace: Namespace,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """Delete a namespace that has no topics."""
     confirm(yes, f"deletes the namespace {namespace}", namespace)
     with administration(url) as admin:
         admin.namespaces.delete(namespace)
+    report_change(output, f"deleted namespace {namespace}", namespace=namespace)

@@ -14,7 +14,7 @@ from magnetar.cli import completion
 from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, plain, table
+from magnetar.cli.printing import dump, plain, report_change, report_result, table
 from magnetar.errors import InvalidArgument, NotSupported
 from magnetar.mqtt_filters import filter_grant_topic, is_grant_on, split_grant_topic
 from magnetar.topic import TopicName
@@ -145,6 +145,7 @@ def list_permissions(
 
 
 @app.command()
+@with_json_switch
 def set_patterns(
     role: Role,
     configure: Annotated[
@@ -157,6 +158,7 @@ def set_patterns(
         str, typer.Argument(metavar="READ", help="What it may consume, purge and bind from.")
     ],
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Replace a role's patterns for queues and exchanges. RabbitMQ calls them permissions.
@@ -168,7 +170,9 @@ def set_patterns(
     """
     with administration(url) as admin:
         admin.permissions.set_patterns(namespace, PatternPermission(role, configure, write, read))
-    typer.echo(f"set the patterns of role {role!r} in {namespace}")
+    report_result(
+        output, f"set the patterns of role {role!r} in {namespace}", namespace=namespace, role=role
+    )
 
 
 @app.command()
@@ -188,16 +192,27 @@ def list_patterns(
 
 
 @app.command()
+@with_json_switch
 def delete_patterns(
-    role: Role, namespace: NamespaceOption = "public/default", url: ServiceUrl = DEFAULT_URL
+    role: Role,
+    namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Remove a role's patterns. Consumers that depend on them end within 2 s."""
     with administration(url) as admin:
         existed = admin.permissions.delete_patterns(namespace, role)
     if existed:
-        typer.echo(f"deleted the patterns of role {role!r} in {namespace}")
+        report_result(
+            output,
+            f"deleted the patterns of role {role!r} in {namespace}",
+            namespace=namespace,
+            role=role,
+            existed=existed,
+        )
     else:
-        typer.echo(f"role {role!r} had no patterns in {namespace}, so nothing changed", err=True)
+        text = f"role {role!r} had no patterns in {namespace}, so nothing changed"
+        report_change(output, text, namespace=namespace, role=role, existed=existed)
 
 
 def _patterns_in(admin: Admin, namespace: str) -> tuple[PatternPermission, ...]:

@@ -14,7 +14,16 @@ from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
-from magnetar.cli.printing import counted, dump, plain, record, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    plain,
+    record,
+    report_change,
+    report_result,
+    table,
+    when,
+)
 from magnetar.errors import NotSupported
 
 if TYPE_CHECKING:
@@ -139,6 +148,7 @@ def get(
 
 
 @app.command()
+@with_json_switch
 def create(
     queue: Queue,
     auto_delete: Annotated[
@@ -146,6 +156,7 @@ def create(
     ] = False,
     argument: Arguments = None,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a queue, unless an equal one exists.
@@ -158,23 +169,33 @@ def create(
         admin.queues.create(
             queue, auto_delete=auto_delete, arguments=arguments, namespace=namespace
         )
+    report_change(output, f"declared queue {queue}", namespace=namespace, queue=queue)
 
 
 @app.command()
+@with_json_switch
 def purge(
     queue: Queue,
     yes: Yes = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete the messages that wait for a consumer."""
     confirm(yes, f"deletes the waiting messages of {queue}", queue)
     with administration(url) as admin:
         count = admin.queues.purge(queue, namespace=namespace)
-    typer.echo(f"deleted {counted(count, 'message')}")
+    report_result(
+        output,
+        f"deleted {counted(count, 'message')}",
+        namespace=namespace,
+        queue=queue,
+        messages=count,
+    )
 
 
 @app.command()
+@with_json_switch
 def delete(
     queue: Queue,
     if_unused: Annotated[
@@ -183,6 +204,7 @@ def delete(
     if_empty: Annotated[bool, typer.Option("--if-empty", help="Fail if it has messages.")] = False,
     yes: Yes = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a queue with its messages and bindings."""
@@ -191,7 +213,13 @@ def delete(
         count = admin.queues.delete(
             queue, if_unused=if_unused, if_empty=if_empty, namespace=namespace
         )
-    typer.echo(f"deleted the queue and {counted(count, 'message')}")
+    report_result(
+        output,
+        f"deleted the queue and {counted(count, 'message')}",
+        namespace=namespace,
+        queue=queue,
+        messages=count,
+    )
 
 
 @app.command()
@@ -211,6 +239,7 @@ def policies(
 
 
 @app.command("set-policy")
+@with_json_switch
 def set_policy(
     name: PolicyName,
     pattern: Annotated[
@@ -228,6 +257,7 @@ def set_policy(
     ] = 0,
     operator: Operator = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create or replace a policy. It applies to existing queues and their messages at once.
@@ -238,18 +268,22 @@ def set_policy(
     policy = QueuePolicy(name, pattern, parse_table(rules), apply_to, priority, operator)
     with administration(url) as admin:
         admin.queues.set_policy(policy, namespace=namespace)
+    report_change(output, f"set policy {name}", namespace=namespace, policy=name)
 
 
 @app.command("delete-policy")
+@with_json_switch
 def delete_policy(
     name: PolicyName,
     operator: Operator = False,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a policy."""
     with administration(url) as admin:
         admin.queues.delete_policy(name, is_operator=operator, namespace=namespace)
+    report_change(output, f"deleted policy {name}", namespace=namespace, policy=name)
 
 
 @app.command()
@@ -269,6 +303,7 @@ def defaults(
 
 
 @app.command("set-defaults")
+@with_json_switch
 def set_defaults(
     queue_type: Annotated[
         str, typer.Option(help="classic or quorum, for declarations without a type.")
@@ -280,9 +315,13 @@ def set_defaults(
         int | None, typer.Option(help="How long an AMQP consumer may hold a message.")
     ] = None,
     namespace: NamespaceOption = "public/default",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Replace the defaults of a namespace's queues. Those that you leave out are turned off."""
     wanted = QueueDefaults(queue_type, delivery_limit, consumer_timeout_ms)
     with administration(url) as admin:
         admin.queues.set_defaults(wanted, namespace=namespace)
+    report_change(
+        output, f"set the queue defaults of {namespace}", namespace=namespace, defaults=wanted
+    )

@@ -13,7 +13,7 @@ from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.schema_files import read_imports, read_schema
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
-from magnetar.cli.printing import dump, line, table, when
+from magnetar.cli.printing import dump, line, report_change, report_result, table, when
 from magnetar.errors import InvalidArgument
 from magnetar.escapes import escaped_text
 from magnetar.schema_info import PROTO_TEXT, SchemaInfo
@@ -172,11 +172,13 @@ def get(
 
 
 @app.command()
+@with_json_switch
 def upload(
     topic: Topic,
     kind: Type = "",
     file: File = None,
     message: Message = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Add a version, unless the topic already has this schema.
@@ -188,18 +190,20 @@ def upload(
     schema, imports = _schema(kind, file)
     with administration(url) as admin:
         found = admin.schemas.upload(topic, schema, message=message, imports=imports)
-    typer.echo(f"version {found.version}")
+    report_result(output, f"version {found.version}", topic=topic, version=found.version)
     if PROTO_TEXT in found.schema.properties and not message:
         chosen = json.loads(found.schema.definition)["rootMessageTypeName"]
         typer.echo(escaped_text(f"its payloads have the type {chosen}; see --message"), err=True)
 
 
 @app.command()
+@with_json_switch
 def check(
     topic: Topic,
     kind: Type = "",
     file: File = None,
     message: Message = "",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Fail if a schema is incompatible with the topic's.
@@ -210,10 +214,11 @@ def check(
     schema, imports = _schema(kind, file)
     with administration(url) as admin:
         admin.schemas.check(topic, schema, message=message, imports=imports)
-    typer.echo("compatible")
+    report_result(output, "compatible", topic=topic, compatible=True)
 
 
 @app.command()
+@with_json_switch
 def delete(
     topic: Topic,
     force: Annotated[
@@ -221,9 +226,11 @@ def delete(
         typer.Option("--force", help="Also remove the definitions that stored messages need."),
     ] = False,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete all versions, so that the topic accepts any schema next."""
     confirm(yes, f"deletes all schema versions of {topic}", topic)
     with administration(url) as admin:
         admin.schemas.delete(topic, force=force)
+    report_change(output, f"deleted the schemas of {topic}", topic=topic)

@@ -14,8 +14,13 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.places import WHERE, resolved, where
 from magnetar.cli.parsing.times import age_ms
-from magnetar.cli.printing import counted, dump, names, warn_if_stopped_early
-from magnetar.escapes import escaped
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    names,
+    report_change,
+    warn_if_stopped_early,
+)
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
@@ -35,10 +40,12 @@ def _named(topic: str, subscription: str, member: str) -> str:
 
 
 @app.command()
+@with_json_switch
 def create(
     topic: Topic,
     subscription: Subscription,
     at: Annotated[str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")] = "latest",
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a subscription before its first consumer connects.
@@ -50,6 +57,12 @@ def create(
     start = where(at)
     with administration(url) as admin:
         admin.subscriptions.create(topic, subscription, resolved(admin, topic, start))
+    report_change(
+        output,
+        f"created subscription {subscription} of {topic} at {at}",
+        topic=topic,
+        subscription=subscription,
+    )
 
 
 @app.command("list")
@@ -81,19 +94,33 @@ def stats(
 
 
 @app.command()
-def replicate(topic: Topic, subscription: Subscription, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def replicate(
+    topic: Topic,
+    subscription: Subscription,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """Replicate a subscription's acknowledgements to peers."""
     with administration(url) as admin:
         admin.subscriptions.replicate(topic, subscription)
+    report_change(
+        output,
+        f"subscription {subscription} of {topic} is marked as replicated",
+        topic=topic,
+        subscription=subscription,
+    )
 
 
 @app.command()
+@with_json_switch
 def delete(
     topic: Topic,
     subscription: Subscription,
     member: Member = "",
     force: Force = False,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a subscription and its position.
@@ -104,6 +131,13 @@ def delete(
     confirm(yes, f"deletes {_named(topic, subscription, member)}", subscription)
     with administration(url) as admin:
         admin.subscriptions.delete(topic, subscription, force, member=member)
+    report_change(
+        output,
+        f"deleted {_named(topic, subscription, member)}",
+        topic=topic,
+        subscription=subscription,
+        member=member,
+    )
 
 
 @app.command()
@@ -181,12 +215,14 @@ def expire(
 
 
 @app.command()
+@with_json_switch
 def seek(
     topic: Topic,
     subscription: Subscription,
     position: Annotated[str, typer.Argument(metavar="WHERE", help=f"New position: {WHERE}.")],
     member: Member = "",
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move a subscription to another position, to replay or skip messages.
@@ -206,7 +242,14 @@ def seek(
             admin, topic, subscription, resolved(admin, topic, wanted), member=member
         )
     moved = f"moved {_named(topic, subscription, member)} to {position}"
-    typer.echo(escaped("; ".join([moved, *effects])), err=True)
+    report_change(
+        output,
+        "; ".join([moved, *effects]),
+        topic=topic,
+        subscription=subscription,
+        member=member,
+        position=position,
+    )
 
 
 @app.command()

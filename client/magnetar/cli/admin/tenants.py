@@ -11,7 +11,7 @@ from magnetar.cli import completion
 from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
-from magnetar.cli.printing import dump, names, plain, record, table
+from magnetar.cli.printing import dump, names, plain, record, report_change, table
 from magnetar.errors import InvalidArgument
 
 app = typer.Typer(
@@ -77,11 +77,18 @@ def get(tenant: Tenant, output: OutputFormat = Format.TABLE, url: ServiceUrl = D
 
 
 @app.command()
-def delete(tenant: Tenant, yes: Yes = False, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def delete(
+    tenant: Tenant,
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """Delete a tenant that has no namespaces."""
     confirm(yes, f"deletes the tenant {tenant}", tenant)
     with administration(url) as admin:
         admin.tenants.delete(tenant)
+    report_change(output, f"deleted tenant {tenant}", tenant=tenant)
 
 
 @app.command()

@@ -12,7 +12,17 @@ from magnetar.cli.admin.arguments import Yes, administration, confirm
 from magnetar.cli.admin.topic_report import report, report_placement, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
-from magnetar.cli.printing import counted, dump, names, record, size, table, when
+from magnetar.cli.printing import (
+    counted,
+    dump,
+    names,
+    record,
+    report_change,
+    report_result,
+    size,
+    table,
+    when,
+)
 from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
@@ -247,11 +257,13 @@ def truncate(
 
 
 @app.command()
+@with_json_switch
 def compact(
     topic: Topic,
     wait: Annotated[
         bool, typer.Option("--wait", help="Wait until the compaction has ended.")
     ] = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Keep the latest message of each key, for compacted reads.
@@ -266,12 +278,19 @@ def compact(
                     f"the compaction failed, and will be retried: {state.last_error}"
                 )
             if state.status != "RUNNING":
-                typer.echo(f"{counted(state.messages, 'message')} kept")
-                break
+                report_result(
+                    output,
+                    f"{counted(state.messages, 'message')} kept",
+                    topic=topic,
+                    messages=state.messages,
+                )
+                return
             time.sleep(POLL_S)
+    report_change(output, f"requested the compaction of {topic}", topic=topic)
 
 
 @app.command()
+@with_json_switch
 def offload(
     topic: Topic,
     before: Annotated[
@@ -284,6 +303,7 @@ def offload(
         int, typer.Option(min=0, help="Leave out each partition's newest ledgers up to this size.")
     ] = 0,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the store has them.")] = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Copy a topic's ledgers to the object store.
@@ -297,22 +317,34 @@ def offload(
     with administration(url) as admin:
         admin.topics.offload(topic, before=resolved(admin, topic, limit), keep_bytes=keep_bytes)
         if not wait:
+            report_change(output, f"requested the offloading of {topic}", topic=topic)
             return
         while (state := admin.topics.stats(topic).offload) and state.requested:
             if state.last_error:
                 raise MagnetarError(f"offloading failed, and will be retried: {state.last_error}")
             time.sleep(POLL_S)
-    typer.echo(f"the object store has {size(state.offloaded_bytes if state else 0)} of {topic}")
+    offloaded_bytes = state.offloaded_bytes if state else 0
+    report_result(
+        output,
+        f"the object store has {size(offloaded_bytes)} of {topic}",
+        topic=topic,
+        offloaded_bytes=offloaded_bytes,
+    )
 
 
 @app.command()
-def unload(topic: Topic, url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def unload(
+    topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
+) -> None:
     """Close a topic on its broker. The topic is loaded again when its clients reconnect."""
     with administration(url) as admin:
         admin.topics.unload(topic)
+    report_change(output, f"unloaded topic {topic}", topic=topic)
 
 
 @app.command()
+@with_json_switch
 def delete(
     topic: Topic,
     force: Force = False,
@@ -324,6 +356,7 @@ def delete(
         ),
     ] = False,
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a topic with its messages, policies and grants. All partitions are deleted.
@@ -334,3 +367,4 @@ def delete(
     confirm(yes, f"deletes the topic {topic}", topic)
     with administration(url) as admin:
         admin.topics.delete(topic, force, allow_internal=allow_internal)
+    report_change(output, f"deleted topic {topic}", topic=topic)

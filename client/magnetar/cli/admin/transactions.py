@@ -10,7 +10,7 @@ from magnetar.cli.admin.arguments import NamespaceOption, Yes, administration, c
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, line, table, when
+from magnetar.cli.printing import dump, report_result, table, when
 
 app = typer.Typer(
     help="List and abort the open transactions of all protocols.",
@@ -62,12 +62,14 @@ def list_transactions(
 
 
 @app.command()
+@with_json_switch
 def abort(
     transaction: Annotated[
         str, typer.Argument(metavar="ID", help="Id from `list`, or a transactional id.")
     ],
     namespace: NamespaceOption = "public/default",
     yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Abort an open transaction, or roll back a half message.
@@ -84,4 +86,4 @@ def abort(
         wanted = found[0].id if len(found) == 1 else transaction
         confirm(yes, f"aborts transaction {wanted}, and discards its messages", transaction)
         admin.transactions.abort(wanted, namespace=namespace)
-    line(f"aborted transaction {wanted}")
+    report_result(output, f"aborted transaction {wanted}", transaction=wanted)

@@ -18,14 +18,15 @@ from magnetar.cli.admin.user_files import users_in
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.users import read_password
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, table
+from magnetar.cli.printing import dump, report_result, table
 from magnetar.errors import InvalidArgument, ResourceExists
 from magnetar.runtime.small_files import text_of
 
 MAX_CONCURRENT_IMPORTS: Final = 16
 
 app = typer.Typer(
-    help="Manage the users that are stored in the cluster.",
+    help="Manage the users that are stored in the cluster.\n\nTo edit the password file of"
+    " --users-file instead, use `magnetar users`.",
     no_args_is_help=True,
     rich_markup_mode=None,
 )
@@ -49,12 +50,14 @@ PasswordFile = Annotated[
 
 
 @app.command()
+@with_json_switch
 def create(
     name: Name,
     tenant: Tenant = "",
     cluster: Cluster = False,
     groups: Groups = None,
     file: PasswordFile = None,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Create a user.
@@ -65,7 +68,7 @@ def create(
     tenant, password = _owner(tenant, cluster), _password(file)
     with administration(url) as admin:
         admin.users.create(name, password, tenant=tenant, groups=groups or ())
-    typer.echo(f"created user {name}")
+    report_result(output, f"created user {name}", user=name, tenant=tenant)
 
 
 @app.command("list")
@@ -113,6 +116,7 @@ def get(
 
 
 @app.command("set-password")
+@with_json_switch
 def set_password(
     name: Name,
     tenant: Tenant = "",
@@ -122,50 +126,69 @@ def set_password(
         typer.Option("--keep-previous", help="Keep the current password valid until end-rotation."),
     ] = False,
     file: PasswordFile = None,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Change a user's password."""
     tenant, password = _owner(tenant, cluster), _password(file)
     with administration(url) as admin:
         admin.users.set_password(name, password, tenant=tenant, keep_previous=keep_previous)
-    typer.echo(f"set the password of user {name}")
+    report_result(output, f"set the password of user {name}", user=name, tenant=tenant)
 
 
 @app.command("end-rotation")
+@with_json_switch
 def end_rotation(
-    name: Name, tenant: Tenant = "", cluster: Cluster = False, url: ServiceUrl = DEFAULT_URL
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Remove the previous password, and disconnect its clients."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         admin.users.end_rotation(name, tenant=tenant)
-    typer.echo(f"user {name} has no previous password")
+    report_result(output, f"user {name} has no previous password", user=name, tenant=tenant)
 
 
 @app.command("set-groups")
+@with_json_switch
 def set_groups(
     name: Name,
     tenant: Tenant = "",
     cluster: Cluster = False,
     groups: Groups = None,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Replace a user's groups. Without --group, this removes all."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         user = admin.users.set_groups(name, groups or (), tenant=tenant)
-    typer.echo(f"groups of user {name}: {', '.join(user.groups) or '(none)'}")
+    report_result(
+        output,
+        f"groups of user {name}: {', '.join(user.groups) or '(none)'}",
+        user=name,
+        tenant=tenant,
+        groups=user.groups,
+    )
 
 
 @app.command()
+@with_json_switch
 def delete(
-    name: Name, tenant: Tenant = "", cluster: Cluster = False, url: ServiceUrl = DEFAULT_URL
+    name: Name,
+    tenant: Tenant = "",
+    cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a user, and disconnect its clients."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         admin.users.delete(name, tenant=tenant)
-    typer.echo(f"deleted user {name}")
+    report_result(output, f"deleted user {name}", user=name, tenant=tenant)
 
 
 @app.command("create-key")
@@ -212,32 +235,40 @@ def create_key(
 
 
 @app.command("delete-key")
+@with_json_switch
 def delete_key(
     name: Name,
     access_key: Annotated[str, typer.Argument(metavar="KEY", help="Access key to delete.")],
     tenant: Tenant = "",
     cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete an access key, and disconnect its clients."""
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         admin.users.delete_access_key(name, access_key, tenant=tenant)
-    typer.echo(f"deleted access key {access_key}")
+    report_result(
+        output, f"deleted access key {access_key}", user=name, tenant=tenant, access_key=access_key
+    )
 
 
 @app.command("reencrypt-keys")
-def reencrypt_keys(url: ServiceUrl = DEFAULT_URL) -> None:
+@with_json_switch
+def reencrypt_keys(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
     """Encrypt all secret keys with the current --secrets-key."""
     with administration(url) as admin:
-        typer.echo(f"secret keys encrypted again: {admin.users.reencrypt_access_keys():,}")
+        count = admin.users.reencrypt_access_keys()
+    report_result(output, f"secret keys encrypted again: {count:,}", keys=count)
 
 
 @app.command("export")
+@with_json_switch
 def export_users(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="New file for the users.")],
     tenant: Tenant = "",
     cluster: Cluster = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Write users with their password hashes to a file.
@@ -252,10 +283,11 @@ def export_users(
             json.dump({"users": [*map(asdict, users)]}, opened, indent=1)
     except OSError as error:
         raise InvalidArgument(f"cannot create {file}: {error.strerror}; name a new file") from None
-    typer.echo(f"exported: {len(users):,}")
+    report_result(output, f"exported: {len(users):,}", exported=len(users))
 
 
 @app.command("import")
+@with_json_switch
 def import_users(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="File with the users.")],
     tenant: Tenant = "",
@@ -265,6 +297,7 @@ def import_users(
         bool,
         typer.Option("--overwrite", help="Give existing users the file's passwords and groups."),
     ] = False,
+    output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Import users from a file.
@@ -307,7 +340,13 @@ def import_users(
             elif error:
                 invalid += 1
                 typer.echo(f"cannot import user {one.name!r}: {error}", err=True)
-    typer.echo(f"imported: {len(users) - existing - invalid:,}; already existed: {existing:,}")
+    report_result(
+        output,
+        f"imported: {len(users) - existing - invalid:,}; already existed: {existing:,}",
+        imported=len(users) - existing - invalid,
+        existing=existing,
+        invalid=invalid,
+    )
     if invalid:
         raise InvalidArgument(
             f"invalid users: {invalid:,}; correct them, and import the file again"

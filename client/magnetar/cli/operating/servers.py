@@ -62,8 +62,7 @@ def _http_port(process: str) -> Any:
         max=65535,
         envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],
         show_envvar=False,
-        help="Port for health checks, metrics and administration over HTTP; 0 picks a free port. "
-        f" [env var: {variable}]",
+        help="Port for health checks, metrics and administration over HTTP; 0 picks a free port.",
     )
 
 

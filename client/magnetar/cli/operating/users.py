@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from magnetar.cli.printing import note
 from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_file
@@ -26,7 +27,8 @@ Name = Annotated[
 ]
 
 app = typer.Typer(
-    help="Maintain a file of users and their passwords.",
+    help="Edit a password file; see also `admin users`.\n\nBrokers read the file with --users-file."
+    " To manage the users that are stored in a running cluster, use `magnetar admin users`.",
     no_args_is_help=True,
     rich_markup_mode=None,
     callback=lambda: require_libraries("argon2-cffi"),
@@ -51,6 +53,7 @@ def set_password(name: Name, file: File) -> None:
             " a colon, start with # or have spaces at either end"
         )
     _replace(file, name, [f"{name}:{hash_of(read_password())}"])
+    note(f"set the password of user {name} in {file}")
 
 
 @app.command()
@@ -61,6 +64,7 @@ def delete(name: Name, file: File) -> None:
     if normalized(name) not in read_users(file):
         raise InvalidArgument(f"{file} has no user {name!r}")
     _replace(file, normalized(name), [])
+    note(f"deleted user {name} from {file}")
 
 
 @app.command("list")
