@@ -55,7 +55,7 @@ playground: .venv/.playground-set-up ## Run a local cluster with sample traffic 
 	@$(python) -m demo.playground
 
 zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
-	@$(python) deploy/zookeeper/download.py .cache/zookeeper \
+	@$(python) server/local/download.py .cache/zookeeper \
 		|| echo "tests use Debian's ZooKeeper if it is installed, or the jars in ZOOKEEPER_JARS" >&2
 
 .cache/axe.js: scripts/download_axe.py | $(installed)

@@ -17,9 +17,9 @@ from bench.percentiles import Figures
 from bench.profile import Recording, processor_times
 from bench.report import Measured
 from bench.rows import ROWS, Kind, Row
-from demo.cluster import ProcessCluster
-from demo.processes import ProcessFailed
 from magnetar.errors import MagnetarError
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import ProcessFailed
 from tests.zookeeper_server import ZooKeeperServer, missing_for_zookeeper
 
 RESULTS = Path(__file__).resolve().parent / "results"

@@ -10,8 +10,8 @@ from bench.magnetar_rows import in_loop, resident_mb
 from bench.one_broker import count_nodes, one_broker
 from bench.percentiles import Figures
 from broker.protocols.amqp.methods import Method
-from demo.cluster import ProcessCluster
 from magnetar.runtime.network import Address
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.amqp.raw import connected
 
 QUICK_SHARE: Final = 100

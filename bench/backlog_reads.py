@@ -24,9 +24,10 @@ import aiohttp
 import uvloop
 
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster, tree_environment
-from demo.ports import LOOPBACK
 from magnetar import Client, InitialPosition
+from server.local.commands import tree_environment
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 
 HERE: Final = Path(__file__).parent
 SIZES: Final = {

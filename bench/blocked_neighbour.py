@@ -17,10 +17,10 @@ from bench.children import collect_figures
 from bench.magnetar_rows import in_loop, start_load
 from bench.one_broker import one_broker
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt

@@ -8,9 +8,9 @@ from typing import Final
 
 from bench.magnetar_rows import in_loop, new_topic
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
 from magnetar import Client, sync
 from magnetar.errors import ProducerQueueFull
+from server.local.process_cluster import ProcessCluster
 
 MESSAGES: Final = 100_000
 QUICK_MESSAGES: Final = 10_000

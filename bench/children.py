@@ -7,7 +7,7 @@ import subprocess
 from typing import Final
 
 from bench.percentiles import Figures
-from demo.processes import Child, ProcessFailed
+from server.local.processes import Child, ProcessFailed
 
 LOAD_LIMIT_S: Final = 300.0
 

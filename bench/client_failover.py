@@ -15,10 +15,10 @@ from typing import Final
 from bench.magnetar_rows import in_loop
 from bench.many_topics import AS_SHIPPED
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.kafka.raw import connected
 from tests.zookeeper_server import ZooKeeperServer
 

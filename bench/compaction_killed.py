@@ -10,8 +10,8 @@ from typing import Final
 from bench.magnetar_rows import new_topic
 from bench.percentiles import Figures
 from bench.profile import peak_mb
-from demo.cluster import ProcessCluster
 from magnetar import TOMBSTONE, Client
+from server.local.process_cluster import ProcessCluster
 
 COUNT: Final = 10_000_000
 QUICK_COUNT: Final = 300_000

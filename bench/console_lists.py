@@ -31,10 +31,10 @@ from bench.percentiles import Figures
 from bench.report import Measured
 from bench.rows import Kind, Row, Target
 from broker.protocols.http.console.listing import PAGE_ROWS
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
-from demo.processes import stop
 from magnetar.tokens import Key
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.zookeeper_server import ZooKeeperServer, missing_for_zookeeper
 
 COUNT: Final = 10_000

@@ -13,11 +13,11 @@ from typing import Final
 from bench.percentiles import Figures
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import AuthenticationToken, Client
 from magnetar.runtime.network import Address
 from magnetar.tokens import Key
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt

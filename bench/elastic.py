@@ -22,9 +22,10 @@ from typing import Final
 from bench.children import LOAD_LIMIT_S, read_figures
 from bench.elastic_load import topics_of
 from bench.percentiles import Figures, latencies_ms
-from demo.cluster import ProcessCluster, magnetar, tree_environment
-from demo.processes import Child, ProcessFailed, start, stop
 from magnetar.sync import Client
+from server.local.commands import magnetar, tree_environment
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child, ProcessFailed, start, stop
 from tests.zookeeper_server import ZooKeeperServer
 
 PEAK_S: Final = 5.0

@@ -44,9 +44,10 @@ from bench.scheduled_rows import overdue, scheduled
 from bench.secured import secured
 from bench.takeover import takeover
 from bench.two_sites import replication, site_outage
-from demo.cluster import ProcessCluster, tree_environment
-from demo.processes import Child, start
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
+from server.local.commands import tree_environment
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child, start
 
 MILLIONS: Final = 10_000_000
 WARM_UP: Final = 2_000_000

@@ -17,9 +17,9 @@ from aiohttp import ClientSession
 from bench.children import collect_figures
 from bench.magnetar_rows import in_loop, new_topic, start_load
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import Client, InitialPosition, MessageId
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.zookeeper_server import running_zookeeper
 
 MESSAGES: Final = 10_000_000

@@ -14,9 +14,9 @@ from bench.magnetar_rows import in_loop, resident_mb
 from bench.percentiles import Figures
 from bench.profile import processor_s
 from broker.protocols.kafka.messages.records import InitProducerIdRequest
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka.wire import batch
 

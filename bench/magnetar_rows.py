@@ -16,11 +16,12 @@ from bench.children import collect_figures
 from bench.load import Paced
 from bench.percentiles import Figures
 from bench.rows import Row
-from demo.cluster import ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, start, stop
 from magnetar import Client, InitialPosition
 from magnetar.errors import MagnetarError
+from server.local.commands import magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child, start, stop
 
 CATCH_UP_MESSAGES: Final = 300_000
 CATCH_UP_RATE: Final = 10_000

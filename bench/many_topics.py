@@ -14,11 +14,11 @@ import grpc
 
 from bench.magnetar_rows import in_loop, resident_mb
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
-from demo.processes import stop
 from magnetar import Client, Producer
 from magnetar.wire.broker_pb2 import LookupRequest
 from magnetar.wire.broker_pb2_grpc import BrokerStub
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.zookeeper_server import ZooKeeperServer
 
 TOPICS: Final = 100_000

@@ -11,8 +11,8 @@ from typing import Final
 from bench.load import AnyProducer
 from bench.magnetar_rows import in_loop, new_topic, resident_mb
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
 from magnetar import Client, Consumer, InitialPosition
+from server.local.process_cluster import ProcessCluster
 
 QUICK_SHARE: Final = 20
 SAMPLED_EACH_S: Final = 1.0

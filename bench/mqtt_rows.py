@@ -25,11 +25,12 @@ from bench.one_broker import count_nodes, one_broker
 from bench.peers.servers import mosquitto, run_tool
 from bench.percentiles import Figures, latencies_ms
 from bench.profile import processor_s
-from demo.cluster import ROOT, ProcessCluster, magnetar, tree_environment
-from demo.ports import free_port
 from magnetar import Client
 from magnetar.runtime.network import Address
 from magnetar.tokens import Key
+from server.local.commands import ROOT, magnetar, tree_environment
+from server.local.ports import free_port
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected, packet
 
 PAHO_GO: Final = "github.com/eclipse/paho.mqtt.golang@v1.5.2"

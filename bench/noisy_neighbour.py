@@ -9,8 +9,8 @@ from typing import Final
 from bench.children import collect_figures
 from bench.magnetar_rows import in_loop, next_number, start_load
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
 from magnetar import Client
+from server.local.process_cluster import ProcessCluster
 
 RATE: Final = 1_000
 """The quiet tenant's rate and the noisy tenant's limit, in messages of 1 KB per second."""

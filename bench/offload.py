@@ -24,8 +24,8 @@ from bench.magnetar_rows import in_loop, start_load
 from bench.percentiles import Figures, latencies_ms
 from bench.profile import peak_mb, processor_s
 from bookie.limits import BookieLimits
-from demo.cluster import ProcessCluster
 from magnetar import Client
+from server.local.process_cluster import ProcessCluster
 
 GB: Final = 10**9
 TOPIC: Final = "offloaded"

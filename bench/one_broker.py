@@ -8,12 +8,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.open import open_store
 from metadata.store import MetadataStore, child_names
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from serverlib.runtime.tcp import TcpNetwork
 
 

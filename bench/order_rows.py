@@ -10,8 +10,8 @@ from typing import Final
 from bench.load import MESSAGES_PER_CALL, AnyProducer
 from bench.magnetar_rows import in_loop, new_topic
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
+from server.local.process_cluster import ProcessCluster
 
 PRODUCERS: Final = 4
 INTERLEAVED: Final = 3

@@ -13,8 +13,9 @@ from typing import Final
 
 from bench.magnetar_rows import in_loop
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster, magnetar, tree_environment
 from magnetar import Client
+from server.local.commands import magnetar, tree_environment
+from server.local.process_cluster import ProcessCluster
 
 MESSAGE_BYTES: Final = 100_000
 AT_ONCE: Final = 100

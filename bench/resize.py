@@ -10,11 +10,11 @@ from typing import Final
 
 from bench.magnetar_rows import in_loop
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
 from magnetar import Client, ConsumerType
 from magnetar.receiving.consuming import Consumer
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket
+from server.local.process_cluster import ProcessCluster
 
 SIZES: Final = (16, 8, 16, 4, 16, 1, 16)
 PAYLOAD: Final = b"x" * 1024

@@ -10,10 +10,10 @@ from bench.magnetar_rows import new_topic, resident_mb
 from bench.percentiles import Figures
 from bench.scheduled_load import HEAD
 from bench.scheduled_rows import child, finished
-from demo.cluster import ProcessCluster
 from magnetar import Client, InitialPosition
 from magnetar.runtime.clock import SystemClock
 from metadata.open import open_store
+from server.local.process_cluster import ProcessCluster
 from serverlib.runtime.tcp import TcpNetwork
 from tests.features.raw_log import raw_log
 

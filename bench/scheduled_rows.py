@@ -11,9 +11,10 @@ from typing import Final
 
 from bench.magnetar_rows import new_topic, next_number, resident_mb
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster, tree_environment
-from demo.processes import Child, start
 from magnetar import Client, InitialPosition
+from server.local.commands import tree_environment
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child, start
 
 COUNT: Final = 10_000_000
 SPAN_S: Final = 1_800.0

@@ -11,10 +11,10 @@ from typing import Final
 from bench.magnetar_rows import run_load
 from bench.percentiles import Figures
 from bench.rows import ROWS
-from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken
 from magnetar.sync import Client
 from magnetar.tokens import Key
+from server.local.process_cluster import ProcessCluster
 from tests.certificates import Authority
 
 PAIRS: Final = 5

@@ -14,7 +14,7 @@ from typing import cast
 
 import uvloop
 
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 
 
 class _End(asyncio.Protocol):

@@ -14,9 +14,9 @@ from bench.magnetar_rows import in_loop
 from bench.many_topics import AS_SHIPPED
 from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster
-from demo.processes import stop
 from magnetar import Client, Producer
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.zookeeper_server import ZooKeeperServer
 
 TOPICS: Final = 1_000

@@ -14,11 +14,12 @@ from typing import Final
 from bench.children import collect_figures
 from bench.magnetar_rows import resident_mb, start_load
 from bench.percentiles import Figures
-from demo.cluster import ProcessCluster, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, ProcessFailed, start
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.sync import Client
+from server.local.commands import tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child, ProcessFailed, start
 
 ROUND_TRIP_MS: Final = 50
 MESSAGES: Final = 1_000_000

@@ -20,7 +20,7 @@ from bench.old_cluster.servers import Servers, running
 from bench.old_cluster.traffic import ActiveTopic, Traffic, traffic_on
 from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
-from demo.processes import stop
+from server.local.processes import stop
 
 ROUNDS: Final = 3
 TOPICS: Final = [f"persistent://public/default/orders-{number}" for number in range(4)]

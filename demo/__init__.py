@@ -11,8 +11,4 @@ the start, and checks that every acknowledged message was stored once and in ord
 - ``report``: prints and saves the result
 - ``playground``: a cluster with sample traffic, for `make playground`
 - ``playground_clients``: its programs that use the clients of MQTT, Kafka and RabbitMQ
-- ``cluster``: a cluster of local processes, also used by benchmarks and tests
-- ``processes``, ``die_with_parent``: child processes that end with their parent
-- ``ports``: finds free ports
-- ``owner``: looks up a topic's owner
 """

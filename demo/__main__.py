@@ -24,13 +24,13 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from demo import flights as table
-from demo.cluster import ProcessCluster
 from demo.flights import Flight
-from demo.processes import ProcessFailed
 from demo.report import combine, last_line, show, write
 from demo.stream import PlannedKill, Stream
 from magnetar import __version__
 from magnetar.errors import MagnetarError
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import ProcessFailed
 
 TOPIC = "persistent://public/default/flights"
 RETENTION_MINUTES = 24 * 60

@@ -24,12 +24,12 @@ from threading import Event
 from typing import Final
 
 from demo import playground_clients as others
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
-from demo.processes import ProcessFailed
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition, Message
 from magnetar.dead_letter import REDRIVEN_COUNT
 from magnetar.errors import MagnetarError
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import ProcessFailed
 
 BOOKIES: Final = 4
 """`ORDERS` is striped over three, and needs a spare to go on when a visitor kills one."""

@@ -23,7 +23,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from paho.mqtt import client as mqtt
 from paho.mqtt.enums import CallbackAPIVersion
 
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 
 READINGS: Final = "mqtt"
 DEVICES: Final = {

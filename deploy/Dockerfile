@@ -20,7 +20,7 @@ COPY deploy/image /image
 RUN chmod 755 /image/* && chmod 644 /image/*.*
 
 FROM python AS jars
-COPY deploy/zookeeper /source
+COPY server/local/download.py server/local/jars.txt /source/
 ARG MAVEN_REPOSITORY
 RUN python3 /source/download.py /opt/zookeeper
 

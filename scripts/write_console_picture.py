@@ -13,7 +13,7 @@ from asyncio.subprocess import PIPE
 from contextlib import suppress
 from pathlib import Path
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.browser import chromium
 
 WIDTH = 1280

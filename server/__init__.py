@@ -21,5 +21,6 @@ Modules, in reading order:
 - `logs`: configures logging
 - `metadata_http`: the HTTP port of the metadata server
 - `cluster_commands`: the commands that initialize the metadata and set its ACLs
+- `local`: clusters of processes on one machine
 - `tools`: maintenance commands that need no broker
 """

@@ -14,7 +14,7 @@ from typing import Any
 
 import aiohttp
 
-from demo.ports import free_port
+from server.local.ports import free_port
 
 AXE = Path(__file__).resolve().parent.parent / ".cache/axe.js"
 COSTLY_FEATURES = (

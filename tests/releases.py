@@ -9,7 +9,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.programs import find, skip_for
 
 COMMITS = {"0.2.0": "01a0faf", "0.3.0": "946a2738", "0.4.0": "7faedef1"}

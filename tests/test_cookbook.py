@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
+from server.local.ports import free_port
 from tests.documented_programs import REPOSITORY, run, url
 
 COOKBOOK = REPOSITORY / "docs" / "cookbook"

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar.sync import Client
+from server.local.process_cluster import ProcessCluster
 from tests.documented_programs import REPOSITORY
 from tests.programs import needs
 

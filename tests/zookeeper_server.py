@@ -23,6 +23,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 
 from metadata.credentials import Logins
+from server.local.zookeeper import serves
 from serverlib.runtime.tls import TlsSettings
 from tests.programs import skip_for
 
@@ -107,7 +108,7 @@ class ZooKeeperServer:
                 start_new_session=True,
             )  # fmt: skip
         deadline_s = time.monotonic() + START_TIMEOUT_S
-        while not self._serves():
+        while not serves(self.port):
             if self._process.poll() is not None or time.monotonic() > deadline_s:
                 self.kill()
                 log_text = (self.directory / "zookeeper.log").read_text(errors="replace")
@@ -142,16 +143,6 @@ class ZooKeeperServer:
             f"-Djava.security.auth.login.config={jaas}",
             f"-Dzookeeper.authProvider.sasl={_AUTH}.SASLAuthenticationProvider",
         ]
-
-    def _serves(self) -> bool:
-        """Probe with `srvr`, because `ruok` succeeds before sessions can be opened."""
-        try:
-            with socket.create_connection(("127.0.0.1", self.port), timeout=1) as probe:
-                probe.sendall(b"srvr")
-                with probe.makefile("rb") as response:
-                    return b"Mode: " in response.read()
-        except OSError:
-            return False
 
     def pause(self) -> None:
         """Pause the process, which leaves all connections open."""

@@ -9,9 +9,9 @@ from typing import Final, Literal, Self
 
 from bench.children import collect_figures
 from bench.percentiles import Figures
-from demo.cluster import tree_environment
-from demo.ports import free_port
-from demo.processes import Child, start
+from server.local.commands import tree_environment
+from server.local.ports import free_port
+from server.local.processes import Child, start
 
 BOOKIES: Final = 3
 

@@ -16,7 +16,8 @@ from bench.limited.control_groups import ControlGroups
 from bench.peers.servers import start_zookeeper
 from bench.percentiles import Figures
 from bench.profile import processor_s
-from demo.cluster import READY, ROOT, ProcessCluster
+from server.local.commands import READY, ROOT
+from server.local.process_cluster import ProcessCluster
 
 RECYCLE_S: Final = 0.25
 KEPT_BYTES: Final = 4 << 20

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.report import machine
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 
 RESULTS: Final = ROOT / "bench" / "results"
 

@@ -15,8 +15,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from bench.many_topics import AS_SHIPPED
-from demo.cluster import ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK
+from server.local.commands import magnetar, tree_environment
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.zookeeper_server import ZooKeeperServer
 
 LIMIT_S: Final = 3_600

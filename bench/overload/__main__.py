@@ -28,7 +28,7 @@ from bench.limited.control_groups import LimitsUnavailable
 from bench.limited.results import RESULTS, about, progress, store
 from bench.overload import scenarios
 from bench.overload.trial import Trial
-from demo.cluster import tree_environment
+from server.local.commands import tree_environment
 
 MEMORY_BYTES: Final = 1 << 30
 SECONDS: Final = 300

@@ -20,9 +20,9 @@ from typing import Any, Final, TextIO
 import uvloop
 
 from bench.limited.load import AT_ONCE, NUMBER_BYTES, numbered
-from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.concurrency.together import for_each
+from server.local.ports import LOOPBACK
 
 MESSAGE_BYTES: Final = 500_000
 WINDOW: Final = 10

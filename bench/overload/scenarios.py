@@ -16,10 +16,10 @@ from bench.limited.load import AT_ONCE, KEEPER, LIMIT_S, Load, connected, in_bac
 from bench.limited.results import progress
 from bench.overload.publishers import CLIENTS, FAILED, MESSAGE_BYTES, READY, WINDOW
 from bench.overload.trial import MIB, Trial
-from demo.cluster import tree_environment
-from demo.processes import Child, start
 from magnetar import Client, Consumer, InitialPosition
 from magnetar.concurrency.together import for_each
+from server.local.commands import tree_environment
+from server.local.processes import Child, start
 
 FLOODED_TOPICS: Final = 500
 DISK_BYTES_PER_S: Final = 6_000_000

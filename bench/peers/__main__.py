@@ -16,8 +16,8 @@ from bench.peers import report
 from bench.peers.measure import measure
 from bench.peers.servers import System, kafka, magnetar, pulsar, rabbitmq
 from bench.peers.workloads import WORKLOADS
-from demo.cluster import ROOT
-from demo.processes import ProcessFailed
+from server.local.commands import ROOT
+from server.local.processes import ProcessFailed
 
 SERVERS: Final[dict[str, Callable[[Path], AbstractContextManager[list[System]]]]] = {
     "magnetar": magnetar.running,

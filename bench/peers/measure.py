@@ -17,8 +17,8 @@ from bench.peers.servers import System
 from bench.peers.workloads import Workload
 from bench.percentiles import Figures
 from bench.profile import processor_s
-from demo.cluster import tree_environment
-from demo.processes import Child, ProcessFailed, start
+from server.local.commands import tree_environment
+from server.local.processes import Child, ProcessFailed, start
 
 WARM_UP_S: Final = 1.0
 LIMIT_S: Final = 120.0

@@ -20,8 +20,8 @@ from typing import Any, Final, NamedTuple
 
 from bench.peers.clients.rabbitmq import PERSISTENT, connect, open_channel, result_of
 from bench.peers.servers import rabbitmq, start_server, wait_for_port
-from demo.cluster import ROOT
-from demo.ports import LOOPBACK, free_port
+from server.local.commands import ROOT
+from server.local.ports import LOOPBACK, free_port
 
 MAGNETAR: Final = "Magnetar"
 QUORUM: Final = "RabbitMQ, quorum"

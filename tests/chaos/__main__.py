@@ -14,7 +14,7 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.chaos import forms
 from tests.chaos.cluster import Feature, Layout
 from tests.chaos.report.pages import summary, write_report

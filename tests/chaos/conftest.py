@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from demo.cluster import ProcessCluster
+from server.local.process_cluster import ProcessCluster
 from tests.chaos.zookeeper_ensemble import ZooKeeperEnsemble
 from tests.programs import skip_for
 from tests.zookeeper_server import missing_for_zookeeper

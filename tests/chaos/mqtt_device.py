@@ -9,7 +9,7 @@ from itertools import cycle
 
 from paho.mqtt import client as paho
 
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 from tests.support.waiting import eventually_blocking
 
 POLL_S = 0.05

@@ -7,7 +7,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 from tests.programs import find, skip_for
 
 START_LIMIT_S = 60.0

@@ -17,10 +17,10 @@ import pika
 import pulsar
 
 import magnetar
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import sync
 from magnetar.errors import MagnetarError
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.pulsar.cluster import SILENT
 from tests.broker.protocols.rocketmq.raw import Refused, connected
 from tests.chaos.mqtt_device import Device

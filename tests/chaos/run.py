@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.chaos.cluster import Form, Layout
 from tests.chaos.faults.clock import WRONG_CLOCK
 from tests.chaos.scenarios import Scenario

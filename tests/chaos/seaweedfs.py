@@ -10,8 +10,8 @@ from urllib.request import ProxyHandler, build_opener
 
 from bench.peers.servers import install_from_conda_forge
 from bench.peers.servers.java import CACHE
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start
 from tests.s3_server import KEYS
 
 VERSION = "4.18"

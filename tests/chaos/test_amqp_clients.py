@@ -9,10 +9,10 @@ import pytest
 
 from broker.api.internal_topics import TOPOLOGY_TOPIC
 from broker.protocols.amqp.methods import Method
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.amqp.raw import connected
 from tests.zookeeper_server import ZooKeeperServer
 

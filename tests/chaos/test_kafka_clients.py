@@ -12,10 +12,10 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.features.groups.coordinator import topic_of
-from demo.cluster import ProcessCluster
-from demo.processes import stop
 from magnetar import sync
 from magnetar.errors import MagnetarError
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.chaos.protocol_clients import PATIENCE_S
 from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer

@@ -16,8 +16,8 @@ from random import Random
 import pytest
 
 from bench.magnetar_rows import resident_mb
-from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, sync
+from server.local.process_cluster import ProcessCluster
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run.faults import SPARED, Faults
 from tests.chaos.long_run.tellers import Tellers

@@ -10,9 +10,10 @@ from contextlib import suppress
 
 import pytest
 
-from demo.cluster import ProcessCluster, magnetar
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import MagnetarError
+from server.local.commands import magnetar
+from server.local.process_cluster import ProcessCluster
 from tests.broker.peers.sites import stored
 from tests.support.waiting import eventually
 

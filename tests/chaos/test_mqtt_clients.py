@@ -7,8 +7,8 @@ from threading import Event, Thread
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import sync
+from server.local.process_cluster import ProcessCluster
 from tests.chaos.mqtt_device import Device
 from tests.support.waiting import eventually_blocking
 from tests.zookeeper_server import ZooKeeperServer

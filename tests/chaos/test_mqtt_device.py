@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 from tests.chaos.mqtt_device import Device
 
 CONNECT, PUBLISH, PUBREL = 1, 3, 6

@@ -11,10 +11,10 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from broker.features.mqtt.events_pb2 import Event
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected
 from tests.support.waiting import eventually
 from tests.zookeeper_server import ZooKeeperServer

@@ -9,9 +9,9 @@ from threading import Event, Thread
 import pulsar
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import sync
 from magnetar.errors import MagnetarError
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.pulsar.cluster import SILENT
 from tests.chaos.protocol_clients import PATIENCE_S
 from tests.support.waiting import eventually_blocking

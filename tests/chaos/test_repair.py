@@ -8,8 +8,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from demo.cluster import ProcessCluster, magnetar, tree_environment
-from demo.processes import stop
+from server.local.commands import magnetar, tree_environment
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.chaos.traffic import Traffic, read_log
 from tests.support.waiting import eventually
 

@@ -8,9 +8,9 @@ from contextlib import AsyncExitStack, ExitStack, suppress
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import Client, ConsumerType, Message
 from magnetar.errors import ConnectionFailed, OperationTimeout
+from server.local.process_cluster import ProcessCluster
 from tests.client.resizing.keyed import TOPIC, Traffic
 from tests.support.waiting import eventually
 from tests.zookeeper_server import ZooKeeperServer

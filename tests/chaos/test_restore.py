@@ -18,10 +18,10 @@ from types import SimpleNamespace
 import pytest
 from confluent_kafka import KafkaException
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK, free_port
 from magnetar import AuthenticationBasic, AuthenticationToken, sync
 from metadata.topics import TopicRepository
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
 from server.security import Security
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos import protocol_clients

@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.chaos.scenarios import RELEASE
 from tests.deploy.project import engine_problem
 from tests.programs import MISSING, needs

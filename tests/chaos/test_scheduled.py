@@ -10,7 +10,7 @@ import asyncio
 import pytest
 
 from bench.scheduled_killed import QUICK_COUNT, killed_while_firing
-from demo.cluster import ProcessCluster
+from server.local.process_cluster import ProcessCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import Client
 from magnetar.errors import MagnetarError
+from server.local.process_cluster import ProcessCluster
 from tests.chaos.traffic import read_log
 from tests.server.standalone import Standalone
 

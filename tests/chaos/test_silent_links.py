@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(120)]

@@ -16,14 +16,14 @@ import pika
 import pulsar
 import pytest
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
-from demo.processes import stop
 from magnetar import InitialPosition, MessageId, sync
 from magnetar.errors import NotFound
 from magnetar.scheduled_id import parse_any_id
 from metadata import paths
 from metadata.topics import all_topics
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from server.security import Security
 from tests.broker.protocols.pulsar.cluster import EARLIEST, SILENT
 from tests.broker.protocols.rocketmq.raw import connected

@@ -15,10 +15,11 @@ from urllib.request import urlopen
 import pytest
 
 import magnetar
-from demo.cluster import ProcessCluster, tree_environment
-from demo.ports import LOOPBACK
 from magnetar import AuthenticationToken, sync
 from magnetar.errors import NotSupported
+from server.local.commands import tree_environment
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run import older_client
 from tests.chaos.long_run.tellers import Tellers

@@ -7,8 +7,8 @@ import time
 from pathlib import Path
 from typing import Final
 
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, ProcessFailed, start, stop
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import Child, ProcessFailed, start, stop
 from tests.zookeeper_server import CLASS_PATH
 
 SERVERS: Final = 3

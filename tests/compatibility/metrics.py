@@ -8,11 +8,11 @@ from pathlib import Path
 import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 
-from demo.ports import free_port
 from magnetar import Client, InitialPosition
 from magnetar.runtime.network import Address
 from server import parts, storage_parts
 from server.cluster_commands import initialize_metadata
+from server.local.ports import free_port
 from server.security import Security
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.topic.replication.clusters import clusters

@@ -6,7 +6,7 @@ from itertools import permutations
 
 import pytest
 
-from demo.cluster import ProcessCluster
+from server.local.process_cluster import ProcessCluster
 from tests.releases import unpack
 
 NAMESPACE = "public/default"

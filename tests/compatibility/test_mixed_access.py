@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import NotSupported
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.releases import unpack
 
 pytestmark = pytest.mark.slow

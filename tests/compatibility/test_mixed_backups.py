@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start, stop
 from tests.compatibility.mixed import old_cluster
 
 __all__ = ["old_cluster"]

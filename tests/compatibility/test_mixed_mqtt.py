@@ -8,12 +8,13 @@ from functools import partial
 
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import ConnectionFailed, NotSupported
 from magnetar.runtime.network import Address
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, connected
 from tests.compatibility.draining import serve_at

@@ -9,15 +9,16 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from metadata.open import open_store
 from metadata.store import child_names
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from serverlib.runtime.tcp import TcpNetwork
 from tests.chaos.traffic import read_log
 from tests.compatibility.mixed import NAMESPACE, join

@@ -9,10 +9,10 @@ from urllib.request import urlopen
 import pytest
 
 from broker.protocols.amqp.methods import Method
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar.runtime.network import Address
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start, stop
 from tests.broker.protocols.amqp.raw import connected
 from tests.broker.protocols.http.rabbitmq.conftest import Api
 from tests.compatibility.mixed import old_cluster

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.broker.protocols.rocketmq.raw import Refused, bodies, connected
 from tests.compatibility.draining import serve_at
 from tests.releases import unpack

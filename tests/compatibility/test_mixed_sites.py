@@ -10,12 +10,12 @@ from random import Random
 
 import pytest
 
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.runtime.network import Address
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start, stop
 from tests.broker.protocols.kafka.raw import connected
 from tests.compatibility.mixed import NAMESPACE, join
 from tests.releases import unpack

@@ -6,12 +6,13 @@ from functools import partial
 
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import AuthenticationBasic, AuthenticationToken, Client
 from magnetar.admin.acl_values import Acl
 from magnetar.errors import Unauthorized
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.broker.access.guarded import KEY, SECRET
 from tests.releases import unpack
 from tests.support.waiting import eventually

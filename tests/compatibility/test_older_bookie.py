@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import ProcessFailed, start, stop
 from magnetar import Client, InitialPosition
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import ProcessFailed, start, stop
 from tests.releases import unpack
 
 pytestmark = pytest.mark.slow

@@ -6,8 +6,8 @@ from itertools import count
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import Client
+from server.local.process_cluster import ProcessCluster
 from tests.releases import unpack
 
 pytestmark = pytest.mark.extended

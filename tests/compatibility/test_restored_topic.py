@@ -7,11 +7,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client
 from magnetar.errors import NotSupported
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start, stop
 from tests import releases
 from tests.broker.service.restoring.support import WAIT_MS, back_up, backlog, send
 from tests.server.commands import succeed

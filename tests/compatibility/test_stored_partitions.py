@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
 from magnetar import Client, ConsumerType
 from magnetar.admin.values import Permission
+from server.local.ports import free_port
 from tests.compatibility.conftest import SINCE_0_2
 from tests.compatibility.write_folder import ASSEMBLY, AWAY, GROWN, PARTS, send_numbers
 from tests.compatibility.write_sites import backlog, site

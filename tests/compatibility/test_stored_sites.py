@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
 from magnetar import Client
 from magnetar.admin.values import Permission
 from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
+from server.local.ports import free_port
 from tests.compatibility.conftest import SINCE_0_2
 from tests.compatibility.write_folder import send_numbers
 from tests.compatibility.write_sites import (

@@ -23,10 +23,10 @@ import aiohttp
 import pika
 
 import server.parts as parts
-from demo.ports import LOOPBACK, free_port
 from magnetar import TOMBSTONE, Client, ConsumerType, InitialPosition
 from magnetar.runtime.network import Address
 from magnetar.schema import AvroSchema
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.transacting import Producer
 from tests.broker.protocols.mqtt import raw as mqtt

@@ -19,10 +19,10 @@ from functools import partial
 from pathlib import Path
 
 import server.parts as parts
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client, ConsumerType
 from magnetar.errors import SubscriptionNotFound
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK, free_port
 from tests.compatibility.write_folder import YEAR_2100_MS, send_numbers
 from tests.support.waiting import eventually
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 from tests.deploy.pods import Object
 
 KINDS = {

@@ -13,7 +13,7 @@ from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.http.console.first_programs import program_in
 from tests.chaos.protocol_clients import POLL_MS, PROTOCOLS, Family
 from tests.deploy.compose_file import COMPOSE, DEPLOY

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 from tests.deploy.clients import TIMEOUT_S
 from tests.deploy.compose_file import DEPLOY
 from tests.support.waiting import eventually_blocking

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
 from magnetar import __version__
 from magnetar.errors import Unauthorized
+from server.local.ports import free_port
 from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import COMPOSE, DEPLOY
 from tests.deploy.host import Host

@@ -14,9 +14,9 @@ import trustme
 import yaml
 from typer.main import get_command
 
-from demo.ports import LOOPBACK, free_port
 from magnetar import __version__
 from magnetar.cli.app import app
+from server.local.ports import LOOPBACK, free_port
 from tests.deploy.api_server import api_server
 from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import DEPLOY

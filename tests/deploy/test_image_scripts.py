@@ -6,10 +6,10 @@ import fcntl
 import hashlib
 import os
 import re
-import runpy
 
 import pytest
 
+from server.local.download import download
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.stub_programs import program, run
 from tests.programs import needs
@@ -124,7 +124,6 @@ def test_building_the_images_needs_only_docker(tmp_path):
 
 
 def test_a_jar_with_another_checksum_is_refused_and_changes_nothing(tmp_path):
-    download = runpy.run_path(str(DEPLOY / "zookeeper/download.py"))["download"]
     jars, listing = tmp_path / "jars", tmp_path / "jars.txt"
     jars.mkdir()
     (jars / "old.jar").touch()

@@ -14,10 +14,10 @@ import confluent_kafka
 import pytest
 import yaml
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar import Client, MessageId
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
 from tests.programs import needs
 

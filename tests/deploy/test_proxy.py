@@ -10,8 +10,8 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
-from demo.ports import LOOPBACK
 from magnetar import AuthenticationToken, sync
+from server.local.ports import LOOPBACK
 from tests.chaos.long_run.traffic import Threads, Traffic
 from tests.chaos.protocol_clients import FAMILIES, TOPIC
 from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from demo.ports import free_port
 from magnetar import InitialPosition
 from magnetar.sync import Client
+from server.local.ports import free_port
 from tests.deploy.clients import TIMEOUT_S, connect, consume, numbered, publish
 from tests.deploy.compose_file import DEPLOY
 from tests.deploy.project import Project, output_of

@@ -7,9 +7,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from bench.peers.servers import start_server
-from demo.cluster import READY, magnetar
-from demo.ports import LOOPBACK, free_port
 from magnetar.runtime.network import Address
+from server.local.commands import READY, magnetar
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.access.guarded import KEY, SECRET
 from tests.differential.subject import Server
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from aiohttp import ClientSession
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.features.cluster import FeatureCluster
 from tests.support.cluster import (
     ClusterOnDisk,

@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from demo.cluster import tree_environment
-from demo.processes import Child, start
 from magnetar import Client, ConsumerType, InitialPosition
+from server.local.commands import tree_environment
+from server.local.processes import Child, start
 from tests.features.cluster import FeatureCluster
 from tests.support.waiting import eventually
 

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client, Message
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK, free_port
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 

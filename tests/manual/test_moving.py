@@ -14,8 +14,8 @@ import jwt
 import pulsar
 import pytest
 
-from demo.ports import LOOPBACK, free_port
 from magnetar.admin.values import AccessKey
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.mqtt.raw import connected
 from tests.broker.protocols.rocketmq.signatures import signing
 from tests.documented_programs import REPOSITORY, run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import subprocess
 
-from demo.cluster import magnetar
+from server.local.commands import magnetar
 
 RUN_LIMIT_S = 120
 

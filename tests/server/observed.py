@@ -8,9 +8,9 @@ from pathlib import Path
 
 import aiohttp
 
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK, free_port
 from server.parts import Standalone, serve_standalone
 
 

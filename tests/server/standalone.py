@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
+from server.local.ports import free_port
 from tests.server.processes import discard_log, wait_until_ready
 
 START_LIMIT_S = 90.0

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.runtime.network import Address
 from server import folder_identity
 from server.folder_identity import is_copy, renew_identity
+from server.local.ports import LOOPBACK, free_port
 from server.parts import Standalone, serve_standalone
 from tests.broker.protocols.kafka.raw import connected
 

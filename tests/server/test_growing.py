@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import Client
+from server.local.process_cluster import ProcessCluster
 from tests.server.commands import run
 from tests.server.standalone import standalone  # noqa: F401
 from tests.zookeeper_server import zookeeper  # noqa: F401

@@ -9,8 +9,9 @@ import time
 
 import pytest
 
-from demo.cluster import ProcessCluster, magnetar
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
+from server.local.commands import magnetar
+from server.local.process_cluster import ProcessCluster
 from tenants.policies import KIB, MAX_MESSAGE_SIZE_BYTES
 from tests.support.waiting import eventually
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
+from server.local.ports import free_port
 from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S
 
 PAGE = (Path(__file__).parents[2] / "docs/operating/local_cluster.md").read_text()

@@ -14,11 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from demo.cluster import ProcessCluster
-from demo.ports import free_port
-from demo.processes import start, stop
 from magnetar import Client, request_id
 from magnetar.cli.options import LogFormat, LogLevel
+from server.local.ports import free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from server.logs import configure_logging
 from tests.server.observed import standalone
 

@@ -14,14 +14,15 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from demo.cluster import READY, ProcessCluster, magnetar
-from demo.ports import LOOPBACK, free_port
-from demo.processes import start, stop
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.sync import Client
 from magnetar.tokens import Key
 from metadata.credentials import Login
+from server.local.commands import READY, magnetar
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import Authority, options
 from tests.chaos.traffic import Traffic, read_log

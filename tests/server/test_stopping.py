@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
+from server.local.ports import free_port
 from server.process import _serve
 from tests.server.processes import magnetar, process, wait_until_ready
 

@@ -6,13 +6,13 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from demo.ports import free_port
 from magnetar.errors import ConnectionFailed, NotFound, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
 from server import parts, storage_parts, waiting
+from server.local.ports import free_port
 from server.security import Security
 from tests.support.waiting import eventually
 

@@ -10,8 +10,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar.sync import Client
+from server.local.process_cluster import ProcessCluster
 from serverlib.loop_turns import STALLING_S, LoopTurns
 from tests.deploy.clients import TIMEOUT_S
 from tests.support.waiting import eventually_blocking

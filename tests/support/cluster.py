@@ -15,8 +15,6 @@ from bookie.rocks_index import RocksIndex
 from bookie.settings import BookieSettings
 from broker.node import BrokerNode
 from broker.settings import BrokerSettings
-from demo.owner import owner_address
-from demo.ports import LOOPBACK, free_port
 from magnetar.errors import NotFound
 from magnetar.ids import BookieId, BrokerId
 from magnetar.runtime.clock import Clock, SystemClock
@@ -24,6 +22,8 @@ from magnetar.runtime.network import Address
 from metadata.cluster import initialize_cluster, read_cluster
 from metadata.embedded.store import EmbeddedStore
 from metadata.store import MetadataStore
+from server.local.owner import owner_address
+from server.local.ports import LOOPBACK, free_port
 from serverlib.runtime.file_disk import FileDisk
 from serverlib.runtime.tcp import TcpNetwork
 from serverlib.runtime.tls import Tls

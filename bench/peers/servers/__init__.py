@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from bench.many_topics import AS_SHIPPED
-from demo.ports import LOOPBACK
-from demo.processes import Child, ProcessFailed, start
+from server.local.ports import LOOPBACK
+from server.local.processes import Child, ProcessFailed, start
 from tests.zookeeper_server import ZooKeeperServer
 
 START_LIMIT_S: Final = 180.0

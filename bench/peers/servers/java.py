@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.servers import run_tool, write_properties
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 
 CACHE: Final = ROOT / ".cache" / "peers"
 LOGGING: Final = {

@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from bench.peers.servers import System, run_tool, start_server, wait_for_port, write_properties
 from bench.peers.servers.java import download, java
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 
 VERSION: Final = "4.4.0"
 NODES: Final = (1, 2, 3)

@@ -13,9 +13,10 @@ from typing import Final
 from bench.peers.clients import SUBSCRIPTION
 from bench.peers.servers import System, run_tool, start_zookeeper
 from bench.peers.servers.rabbitmq import quorum_queue
-from demo.cluster import ROOT, ProcessCluster
 from magnetar import __version__, sync
 from magnetar.cli.server_packages import SERVER_PACKAGES
+from server.local.commands import ROOT
+from server.local.process_cluster import ProcessCluster
 
 LAST_RELEASE: Final = ("0.4.0", "7faedef1")
 WITH_CLIENT: Final = {

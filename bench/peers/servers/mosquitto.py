@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.peers.servers import install_from_conda_forge, start_server, wait_for_port
 from bench.peers.servers.java import CACHE
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
 
 VERSION = "2.0.20"
 INSTALLED = CACHE / f"mosquitto-{VERSION}"

@@ -21,7 +21,7 @@ from bench.peers.servers import (
     write_properties,
 )
 from bench.peers.servers.java import download, java
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 
 VERSION: Final = "4.2.4"
 _OPENED: Final = (

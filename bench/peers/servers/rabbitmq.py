@@ -20,8 +20,8 @@ from bench.peers.servers import (
     wait_for_port,
 )
 from bench.peers.servers.java import CACHE
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, ProcessFailed
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import Child, ProcessFailed
 
 VERSION: Final = "4.2.5"
 INSTALLED: Final = CACHE / f"rabbitmq-{VERSION}"

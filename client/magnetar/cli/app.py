@@ -29,7 +29,16 @@ from magnetar.cli.messaging import (
     trace,
     worker,
 )
-from magnetar.cli.operating import backup, config, doctor, ledger_tools, restore, token, users
+from magnetar.cli.operating import (
+    backup,
+    config,
+    doctor,
+    ledger_tools,
+    local,
+    restore,
+    token,
+    users,
+)
 from magnetar.cli.operating.cluster_tools import add_cluster_tools
 from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
@@ -212,6 +221,7 @@ app.add_typer(config.app, name="config")
 app.add_typer(contexts.app, name="context")
 app.add_typer(token.app, name="token")
 app.add_typer(users.app, name="users")
+app.add_typer(local.app, name="local")
 add_servers(app)
 add_cluster_tools(app)
 add_offline_tools(app)

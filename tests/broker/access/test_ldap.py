@@ -16,11 +16,11 @@ import pytest
 
 from broker.access.providers.ldap import LdapProvider
 from broker.settings import AuthenticationLimits, LdapSettings
-from demo.ports import free_port
 from magnetar import AuthenticationBasic
 from magnetar.authentication.basic import basic_header
 from magnetar.errors import ConnectionFailed, Unauthorized
 from magnetar.identity import Credentials, Identity
+from server.local.ports import free_port
 from tests.broker.access.guarded import (
     ORDERS,
     QUICK,

@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
-from demo.cluster import ProcessCluster
+from server.local.process_cluster import ProcessCluster
 from tests.chaos.zookeeper_ensemble import ZooKeeperEnsemble
 
 SPARED_BROKER, SPARED_BOOKIE = SPARED = "broker-1", "bookie-1"

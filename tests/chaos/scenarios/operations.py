@@ -10,9 +10,9 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final
 
-from demo.cluster import ROOT
 from magnetar.admin.admin import Admin
 from magnetar.errors import MagnetarError
+from server.local.commands import ROOT
 from tests.chaos.cluster import Node, Role
 from tests.chaos.faults.clock import WRONG_CLOCK, restart_with_own_clock, set_clock
 from tests.chaos.faults.signals import killed, restart

@@ -7,9 +7,9 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from demo.cluster import ROOT
-from demo.processes import Child, start
 from magnetar import Client, InitialPosition
+from server.local.commands import ROOT
+from server.local.processes import Child, start
 from tests.chaos.waiting import LIMIT_S, Failure, require, require_eventually
 from tests.chaos.workload.history import History, Kind, message_in, place_of
 from tests.chaos.workload.topics import TOPICS

@@ -6,9 +6,9 @@ import signal
 import sys
 from pathlib import Path
 
-from demo.cluster import ROOT
-from demo.processes import Child, start
 from magnetar import Client, InitialPosition
+from server.local.commands import ROOT
+from server.local.processes import Child, start
 from tests.chaos.waiting import LIMIT_S, require, require_eventually
 from tests.chaos.workload.accounts import (
     ACCOUNTS,

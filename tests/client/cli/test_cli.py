@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 import typer
 
-from demo.ports import free_port
 from magnetar.cli.app import app, main
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
+from server.local.ports import free_port
 
 
 def run(*arguments: str) -> subprocess.CompletedProcess[str]:

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from demo.ports import free_port
 from magnetar import AuthenticationToken
 from magnetar.sync import Client
+from server.local.ports import free_port
 from tests.broker.protocols.http.rest.world import SECRET, token_of
 from tests.programs import skip_for
 from tests.server.standalone import Standalone

@@ -6,10 +6,10 @@ import signal
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar import InitialPosition
 from magnetar.sync import THREAD
 from magnetar.testing import wait_until_drained
+from server.local.process_cluster import ProcessCluster
 from tests.client.worker.app_folder import LIMIT_S, Folder, by_key, expected, fill
 
 pytestmark = pytest.mark.extended

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from bench.peers.servers import kafka, run_tool, start_server, wait_for_port, write_properties
 from bench.peers.servers.java import java
-from demo.ports import LOOPBACK, free_port
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK, free_port
 from tests.differential.standalone import SUPERUSER
 from tests.differential.subject import Server
 

@@ -12,8 +12,8 @@ from functools import cache, partial
 from pathlib import Path
 
 from bench.peers.servers import mosquitto
-from demo.ports import LOOPBACK, free_port
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK, free_port
 from tests.differential.differences import Accepted, accepted_in, differences, unlisted
 from tests.differential.mosquitto.mutants import MUTANTS
 from tests.differential.mosquitto.peer import Closed

@@ -11,8 +11,8 @@ from pathlib import Path
 import aiohttp
 
 from bench.peers.servers.rabbitmq import single_node
-from demo.ports import LOOPBACK
 from magnetar.runtime.network import Address
+from server.local.ports import LOOPBACK
 from tests.differential.rabbitmq.mutants import MUTANTS
 from tests.differential.rabbitmq.peer import Closed
 from tests.differential.rabbitmq.session import QUIET_POLLS, Session

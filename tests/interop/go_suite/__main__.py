@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.servers import pulsar
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop import network
 from tests.interop.go_suite import servers, suite, verdict
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.servers import pulsar, start_server, wait_for_port
-from demo.cluster import READY, magnetar, tree_environment
-from demo.ports import LOOPBACK
 from magnetar import AuthenticationToken, sync
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK
 from tests.interop.go_suite.suite import SOURCE
 from tests.interop.rest import call
 

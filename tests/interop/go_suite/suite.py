@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from bench.peers.servers import run_tool
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 
 MODULE: Final = "github.com/apache/pulsar-client-go@v0.20.0"
 CACHE: Final = ROOT / ".cache" / "interop"

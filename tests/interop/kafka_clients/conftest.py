@@ -6,9 +6,10 @@ from contextlib import ExitStack
 import pytest
 
 from bench.peers.servers import kafka, start_server
-from demo.cluster import READY, ProcessCluster, magnetar, tree_environment
-from demo.ports import LOOPBACK
 from magnetar import sync
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.interop.network import is_isolated
 
 collect_ignore_glob = [] if is_isolated() else ["test_*.py"]

@@ -12,9 +12,9 @@ from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
-from demo.cluster import ProcessCluster
-from demo.processes import Child
 from magnetar import sync
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import Child
 from tests.zookeeper_server import ZooKeeperServer
 
 WAIT_S = 180

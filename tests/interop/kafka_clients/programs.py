@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.peers.servers import kafka, run_tool
 from bench.peers.servers.java import download
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
 BUILT: Final = ROOT / "build" / "interop" / "kafka"

@@ -10,7 +10,7 @@ from random import Random
 
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
-from demo.processes import Child
+from server.local.processes import Child
 from tests.interop.kafka_clients.failures import Input
 from tests.interop.kafka_clients.programs import streams_jars
 

@@ -17,8 +17,8 @@ from confluent_kafka import Consumer, TopicPartition
 from bench.peers.servers import start_server, write_properties
 from bench.peers.servers.java import java
 from broker.features.groups.coordinator import topic_of
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import Child
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import client
 from tests.broker.protocols.kafka.confluent_calls import acl, call

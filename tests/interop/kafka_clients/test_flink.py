@@ -12,7 +12,7 @@ import pytest
 
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
-from demo.processes import Child
+from server.local.processes import Child
 from tests.interop.kafka_clients.failures import Brokers, Input, Traffic
 from tests.interop.kafka_clients.programs import flink_jars
 

@@ -18,7 +18,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from bench.peers.servers import kafka
 from bench.peers.servers.java import java
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.kafka_clients.programs import mirror_jars, tool_jars
 
 pytestmark = pytest.mark.timeout(900)

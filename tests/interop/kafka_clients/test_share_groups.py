@@ -13,7 +13,7 @@ from confluent_kafka import Producer
 from bench.peers.servers import start_server
 from bench.peers.servers.java import java
 from broker.features.groups.coordinator import topic_of
-from demo.processes import Child
+from server.local.processes import Child
 from tests.interop.kafka_clients.failures import WAIT_S, Brokers
 from tests.interop.kafka_clients.programs import streams_jars, tool_jars
 from tests.interop.kafka_clients.tools import run

@@ -13,7 +13,7 @@ from random import Random
 import pytest
 
 from broker.features.groups.coordinator import topic_of
-from demo.processes import Child
+from server.local.processes import Child
 from tests.interop.kafka_clients.failures import Brokers, Input, Traffic
 from tests.interop.kafka_clients.streams import WORDS, lines, start_streams
 

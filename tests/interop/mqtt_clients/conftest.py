@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from bench.peers.servers import mosquitto, start_server, wait_for_port
-from demo.cluster import ProcessCluster
+from server.local.process_cluster import ProcessCluster
 from tests.interop.network import is_isolated
 
 collect_ignore_glob = [] if is_isolated() else ["test_*.py"]

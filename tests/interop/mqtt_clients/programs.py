@@ -10,7 +10,7 @@ from typing import Final
 
 from bench.mqtt_rows import PAHO_GO, go_client
 from bench.peers.servers import mosquitto, run_tool
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
 BUILT: Final = ROOT / "build" / "interop" / "mqtt"

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from bench.peers.servers import mosquitto
-from demo.ports import LOOPBACK, free_port
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.mqtt.raw import connected
 
 RETAIN_AS_PUBLISHED = 8

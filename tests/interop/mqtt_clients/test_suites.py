@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.mqtt_clients import programs
 from tests.interop.mqtt_clients.programs import BUILT
 from tests.interop.suites import output_of, pytest_results

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 import jwt
 
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests import certificates
 from tests.interop import rest
 from tests.interop.go_suite import servers

@@ -14,7 +14,7 @@ from typing import Final
 from bench.peers.servers import run_tool
 from bench.peers.servers.java import download
 from bench.peers.servers.pulsar import VERSION
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 from tests.interop.pulsar_clients.deployments import Deployment
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from celery import Celery
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 
 
 def cookbook_app() -> Celery:

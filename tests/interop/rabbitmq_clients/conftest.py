@@ -7,8 +7,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from bench.peers.servers import rabbitmq
-from demo.cluster import ProcessCluster
-from demo.ports import LOOPBACK
+from server.local.ports import LOOPBACK
+from server.local.process_cluster import ProcessCluster
 from tests.interop.network import is_isolated
 
 collect_ignore_glob = [] if is_isolated() else ["test_*.py"]

@@ -13,7 +13,7 @@ from typing import Final
 
 from bench.peers.servers import rabbitmq, run_tool
 from bench.peers.servers.java import download
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
 BUILT: Final = ROOT / "build" / "interop" / "rabbitmq"

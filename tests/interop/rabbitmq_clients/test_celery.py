@@ -15,7 +15,8 @@ import pika
 import pytest
 
 from bench.peers.servers import start_server, start_zookeeper
-from demo.cluster import ProcessCluster, tree_environment
+from server.local.commands import tree_environment
+from server.local.process_cluster import ProcessCluster
 from tests.interop.rabbitmq_clients import celery_app
 from tests.support.waiting import eventually_blocking
 

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.rabbitmq_clients import programs
 from tests.interop.rabbitmq_clients.programs import BUILT
 from tests.interop.suites import output_of, pytest_results

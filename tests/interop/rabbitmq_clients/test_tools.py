@@ -12,8 +12,8 @@ import pika
 import pytest
 
 from bench.peers.servers import run_tool, start_server, wait_for_port
-from demo.ports import LOOPBACK, free_port
-from demo.processes import ProcessFailed
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import ProcessFailed
 from tests.interop.rabbitmq_clients import programs
 from tests.support.waiting import eventually_blocking
 

@@ -15,7 +15,7 @@ from typing import Final, Self
 
 from bench.peers.servers import run_tool
 from bench.peers.servers.java import download
-from demo.cluster import ROOT
+from server.local.commands import ROOT
 from tests.interop.network import is_isolated
 
 HERE: Final = Path(__file__).parent

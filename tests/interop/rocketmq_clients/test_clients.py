@@ -9,8 +9,8 @@ from itertools import count, groupby
 
 import pytest
 
-from demo.cluster import ProcessCluster
 from magnetar.sync import Client
+from server.local.process_cluster import ProcessCluster
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import KEY, access, prepare
 from tests.broker.access.guarded import client as sdk_client

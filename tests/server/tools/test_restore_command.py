@@ -15,12 +15,13 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from demo.cluster import ROOT, ProcessCluster
-from demo.ports import LOOPBACK, free_port
-from demo.processes import stop
 from magnetar import InitialPosition, MessageId, sync
 from magnetar.cli.app import app
 from magnetar.errors import MagnetarError
+from server.local.commands import ROOT
+from server.local.ports import LOOPBACK, free_port
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.memory_objects import flipped
 from tests.server.commands import RUN_LIMIT_S, run
 from tests.server.standalone import Standalone, standalone  # noqa: F401

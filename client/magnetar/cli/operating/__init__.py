@@ -7,6 +7,9 @@ They import server code only when they run.
 - `access_options`: the access control options of servers.
 - `tls_options`: the options of servers for TLS and for logging in to the metadata store.
 - `store_options`: the options that name the object stores.
+- `local`: `magnetar local`.
+- `local_context`: the saved context of a local cluster.
+- `log_tail`: prints and follows log files.
 - `config`: `magnetar config show`.
 - `doctor`: `magnetar doctor`.
 - `backup`: `magnetar backup`, with `status` and `cancel`.

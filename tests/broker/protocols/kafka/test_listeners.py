@@ -3,10 +3,10 @@
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages.cluster import FindCoordinatorRequest, MetadataRequest
 from broker.service.doctor.server_rules import Servers, of_servers
-from demo.ports import LOOPBACK, free_port
 from ledger.repair.roster import Roster
 from magnetar.runtime.network import Address
 from metadata.brokers import KAFKA
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.kafka.conftest import KAFKA as OPTIONS
 from tests.broker.protocols.kafka.raw import connected
 from tests.support.waiting import eventually

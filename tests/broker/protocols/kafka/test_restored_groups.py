@@ -9,7 +9,7 @@ import confluent_kafka
 import pytest
 
 from broker.settings import BrokerLimits
-from demo.ports import free_port
+from server.local.ports import free_port
 from tests.broker.protocols.kafka.restorable import Cluster, serves
 from tests.sim.kafka import wire
 from tests.support.cluster import BROKERS

@@ -10,11 +10,11 @@ import pytest
 from broker.protocols.pulsar.errors import Code
 from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
+from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker, refusal
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import framed, single

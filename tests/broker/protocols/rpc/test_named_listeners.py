@@ -11,7 +11,6 @@ import pytest
 
 from broker.api.requests import Principal
 from broker.node import BrokerNode
-from demo.ports import LOOPBACK, free_port
 from magnetar import Client
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.network import Address
@@ -19,6 +18,7 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.broker_pb2_grpc import BrokerStub
 from magnetar.wire.listener_name import LISTENER_HEADER
 from magnetar.wire.options import CLIENT_OPTIONS
+from server.local.ports import LOOPBACK, free_port
 from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/orders"

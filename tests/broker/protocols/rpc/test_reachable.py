@@ -8,12 +8,12 @@ import grpc
 import pytest
 
 from broker.node import BrokerNode
-from demo.ports import free_port
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from metadata.brokers import BrokerRepository
+from server.local.ports import free_port
 from tests.support.cluster import InProcessCluster
 
 NOWHERE = Address("127.0.0.1", free_port())

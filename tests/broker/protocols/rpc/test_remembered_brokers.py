@@ -13,7 +13,6 @@ import pytest
 
 from broker.protocols.rpc import service
 from broker.protocols.rpc.cluster_check import ClusterCheck
-from demo.ports import LOOPBACK, free_port
 from magnetar import AuthenticationToken, Client, InitialPosition
 from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed, OperationTimeout
@@ -27,6 +26,7 @@ from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.broker_pb2_grpc import BrokerStub
 from magnetar.wire.options import CLIENT_OPTIONS
+from server.local.ports import LOOPBACK, free_port
 from tests.broker import tls_clients
 from tests.broker.access import guarded
 from tests.broker.tls_clients import topic_of

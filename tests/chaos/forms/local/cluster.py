@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from demo.cluster import ROOT, magnetar
-from demo.ports import free_port
+from server.local.commands import ROOT, magnetar
+from server.local.ports import free_port
 from tests.chaos.cluster import SESSION_TIMEOUT_S, Layout, Role
 from tests.chaos.forms.local.node import LocalNode, execute, importing
 from tests.chaos.probes import until_ready

@@ -11,9 +11,9 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from demo.cluster import ROOT
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, start
+from server.local.commands import ROOT
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import Child, start
 from tests.chaos.cluster import BOOKIE_SETTINGS, Role
 from tests.chaos.forms.local import sync_hook
 from tests.chaos.waiting import require_eventually

@@ -20,10 +20,10 @@ from broker.api.requests import SYSTEM
 from broker.features.groups.api import Caller, Commit
 from broker.node import BrokerNode
 from broker.protocols.http.console.page import url
-from demo.cluster import ProcessCluster
 from magnetar import AuthenticationToken, Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import NotOwner
 from magnetar.topic import TopicName
+from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.http.rest.world import enforced, token_of
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually

@@ -1,4 +1,4 @@
-"""Child processes that never outlive their parent, and are stopped only by their process id."""
+"""Child processes, which are stopped only by their id. Those of `start` end with their parent."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -53,8 +53,17 @@ class Child:
 
     def wait_until_ready(self, mark: str, limit_s: float = READY_LIMIT_S) -> None:
         """Wait until `mark` appears in the output. Raises ProcessFailed."""
+        self.wait_until(lambda: mark.encode() in self._output(), limit_s)
+
+    def _output(self) -> bytes:
+        with self.log.open("rb") as file:
+            file.seek(self.log_start)
+            return file.read()
+
+    def wait_until(self, is_ready: Callable[[], bool], limit_s: float = READY_LIMIT_S) -> None:
+        """Raises ProcessFailed if the process exits or the time passes first."""
         deadline = time.monotonic() + limit_s
-        while mark.encode() not in self.log.read_bytes()[self.log_start :]:
+        while not is_ready():
             if not self.alive:
                 raise ProcessFailed(
                     f"{self.name} exited with status {self.process.returncode}: {self.log_end()}"
@@ -84,7 +93,7 @@ def deferred_interrupts() -> Iterator[None]:
     is_main = threading.current_thread() is threading.main_thread()
     numbers = [
         number
-        for number in (signal.SIGINT, signal.SIGTERM)
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
         if is_main and signal.getsignal(number) is signal.default_int_handler
     ]
     try:
@@ -105,12 +114,26 @@ def start(
 
     Call this from the main thread: on Linux, the child is killed when the calling thread ends.
     """
+    script = [_DIE_WITH_PARENT, *command]
+    return spawn(name, script, log, environment={**os.environ, **(environment or {})})
+
+
+def spawn(
+    name: str,
+    script: Sequence[str],
+    log: Path,
+    *,
+    environment: Mapping[str, str],
+    folder: Path | None = None,
+    descriptors: Sequence[int] = (),
+) -> Child:
+    """Run a wrapper script and its arguments in a new session, with its output in `log`."""
     with log.open("ab") as output:
         log_start = output.tell()
         process = subprocess.Popen(
-            [sys.executable, "-I", "-S", _DIE_WITH_PARENT, *command],
+            [sys.executable, "-I", "-S", *script],
             stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True,
-            env={**os.environ, **(environment or {})},
+            env=environment, cwd=folder, pass_fds=descriptors,
         )  # fmt: skip
     return Child(name, process, log, log_start)
 

@@ -6,7 +6,7 @@ import socket
 import subprocess
 import sys
 
-from demo.ports import HIGHEST, LOOPBACK, LOWEST, free_port
+from server.local.ports import HIGHEST, LOOPBACK, LOWEST, free_port
 
 
 def test_no_port_is_given_twice() -> None:
@@ -17,7 +17,7 @@ def test_no_port_is_given_twice() -> None:
 
 
 def test_ports_do_not_use_up_the_file_descriptors() -> None:
-    program = "from demo.ports import free_port\nfor _ in range(1500): free_port()"
+    program = "from server.local.ports import free_port\nfor _ in range(1500): free_port()"
 
     subprocess.run(
         ["sh", "-c", 'ulimit -n 1024; "$@"', "-", sys.executable, "-c", program], check=True

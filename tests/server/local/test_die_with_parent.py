@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from demo import die_with_parent
+from server.local import die_with_parent
 
 WRAPPER = """
 import ctypes, runpy, sys

@@ -54,3 +54,14 @@ def free_port(host: str = LOOPBACK, *, count: int = 1) -> int:
         _release(keep=MAX_RESERVATIONS)
         return port
     raise OSError(f"no free port between {LOWEST} and {HIGHEST} on {host}")
+
+
+def is_free(port: int) -> bool:
+    """Return whether a server can listen on this port of the loopback interface."""
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((LOOPBACK, port))
+        except OSError:
+            return False
+    return True

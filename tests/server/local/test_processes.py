@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from demo.cluster import ProcessCluster
-from demo.processes import ProcessFailed, start
+from server.local.process_cluster import ProcessCluster
+from server.local.processes import ProcessFailed, start
 
 
 def test_a_child_is_not_ready_because_an_earlier_one_with_its_log_was(tmp_path):

@@ -1,36 +1,25 @@
 """A cluster of real processes on the loopback interface: metadata, bookies and brokers.
 
 The demonstration, the benchmarks and the chaos tests use it. The metadata store is `magnetar
-metadata`, or a ZooKeeper that the caller runs. `stop` ends all started processes by their ids.
+metadata`, the given `zookeeper`, or the caller's at `metadata_url`. The processes end with `stop`,
+or with the program.
 """
 
 from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from demo.owner import owner_address
-from demo.ports import LOOPBACK, free_port
-from demo.processes import Child, ProcessFailed, deferred_interrupts, start, stop
+from server.local.commands import READY, Role, Server, magnetar, tree_environment
+from server.local.owner import owner_address
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import Child, ProcessFailed, deferred_interrupts, start, stop
+from server.local.zookeeper import ZooKeeper, serves
 
-ROOT: Final = Path(__file__).resolve().parent.parent
 INITIALIZE_LIMIT_S: Final = 30.0
-READY: Final = " ready on "
-
-
-def magnetar(*arguments: str) -> list[str]:
-    """Return the command line that runs `magnetar ARGUMENTS` with this interpreter."""
-    return [sys.executable, "-m", "magnetar", *arguments]
-
-
-def tree_environment() -> dict[str, str]:
-    """Return the environment that lets a child import this source tree, installed or not."""
-    paths = [str(ROOT), str(ROOT / "client"), os.environ.get("PYTHONPATH", "")]
-    return {"PYTHONPATH": os.pathsep.join(path for path in paths if path)}
 
 
 class ProcessCluster:
@@ -43,6 +32,7 @@ class ProcessCluster:
         bookies: int = 3,
         brokers: int = 2,
         metadata_url: str = "",
+        zookeeper: ZooKeeper | None = None,
         policies: Mapping[str, str] | None = None,
         environment: Mapping[str, str] | None = None,
         bookie_options: Sequence[str] = (),
@@ -55,6 +45,7 @@ class ProcessCluster:
     ) -> None:
         self.directory = directory
         self.metadata_url = metadata_url
+        self._zookeeper = zookeeper
         self.children: dict[str, Child] = {}
         self._started: list[Child] = []
         self._policies = dict(policies or {})
@@ -123,7 +114,7 @@ class ProcessCluster:
                 self._start_metadata()
             self._initialize()
             for name in self._bookies:
-                self._start_node("bookie", name, "--data", str(self.directory / name))
+                self._start_node("bookie", name)
             self._await(self._bookies)
             for name in self._brokers:
                 self._start_node("broker", name)
@@ -133,11 +124,15 @@ class ProcessCluster:
             raise
 
     def _start_metadata(self) -> None:
-        port = self.ports["metadata"] = free_port()
-        self.metadata_url = f"served://{LOOPBACK}:{port}"
-        data = str(self.directory / "metadata")
-        self._launch("metadata", magnetar("metadata", "--data", data, "--port", str(port)))
-        self._await(["metadata"])
+        role: Role = "zookeeper" if self._zookeeper else "metadata"
+        store = Server(role, role, free_port(), other_ports={})
+        self.ports[role] = store.port
+        self.metadata_url = store.metadata_url
+        if self._zookeeper:
+            self._launch(role, self._zookeeper.configure(self.directory / role, store.port))
+        else:
+            self._launch(role, store.command(self.directory, self.metadata_url))
+        self._await([role])
 
     def _initialize(self) -> None:
         command = magnetar("cluster", "init", "--metadata", self.metadata_url)
@@ -150,17 +145,13 @@ class ProcessCluster:
         if done.returncode:
             raise ProcessFailed(f"magnetar cluster init failed: {done.stdout}{done.stderr}")
 
-    def _start_node(self, kind: str, name: str, *more: str) -> None:
-        port, admin_port = free_port(), free_port()
-        self.ports[name], self.admin_ports[name] = port, admin_port
-        command = magnetar(
-            kind, "--metadata", self.metadata_url, "--port", str(port),
-            "--admin-port", str(admin_port), "--id", name, *more, *self._options[kind],
-        )  # fmt: skip
-        for protocol, ports in self._served.items() if kind == "broker" else ():
-            ports[name] = free_port()
-            command += [f"--{protocol}-port", str(ports[name])]
-        self._launch(name, command)
+    def _start_node(self, role: Role, name: str) -> None:
+        served = {"http": self.admin_ports, **(self._served if role == "broker" else {})}
+        server = Server(name, role, free_port(), {protocol: free_port() for protocol in served})
+        self.ports[name] = server.port
+        for protocol, ports in served.items():
+            ports[name] = server.other_ports[protocol]
+        self._launch(name, server.command(self.directory, self.metadata_url) + self._options[role])
 
     def _launch(self, name: str, command: Sequence[str]) -> None:
         log = self.directory / f"{name}.log"
@@ -174,7 +165,10 @@ class ProcessCluster:
 
     def _await(self, names: Sequence[str]) -> None:
         for name in names:
-            self.children[name].wait_until_ready(READY)
+            if name == "zookeeper":
+                self.children[name].wait_until(lambda: serves(self.ports["zookeeper"]))
+            else:
+                self.children[name].wait_until_ready(READY)
 
     def kill(self, name: str) -> int:
         """Kill one process with SIGKILL and return its id."""
@@ -198,7 +192,7 @@ class ProcessCluster:
         names = [f"bookie-{len(self._bookies) + number + 1}" for number in range(count)]
         self._bookies += names
         for name in names:
-            self._start_node("bookie", name, "--data", str(self.directory / name))
+            self._start_node("bookie", name)
         self._await(names)
 
     def add_brokers(self, count: int) -> None:
