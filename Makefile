@@ -46,7 +46,7 @@ bytecode: $(installed)
 test-bytecode: $(installed)
 	@$(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
 
-demo: .venv/.demo-set-up ## Send flights through a cluster, kill a bookie and a broker, compare the result
+demo: .venv/.demo-set-up ## Stripe flights over a cluster, add a bookie, kill a bookie and a broker, compare the result
 	@$(compile)
 	@$(python) -m demo
 

@@ -1,7 +1,7 @@
-"""Send the flights through a local cluster, kill a bookie and a broker, and check the result.
+"""Stripe the flights over a local cluster, add a bookie, kill a bookie and a broker, and check.
 
-The exit status is 0 only if no message was lost, duplicated or out of order. Set LOSE=1 to drop one
-row before the comparison, which shows that a loss is detected.
+The exit status is 0 only if each printed claim holds, and no message was lost, duplicated or out of
+order. Set LOSE=1 to drop one row before the comparison, which shows that a loss is detected.
 """
 
 from __future__ import annotations
@@ -25,16 +25,19 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, T
 
 from demo import flights as table
 from demo.flights import Flight
-from demo.report import combine, last_line, show, write
-from demo.stream import PlannedKill, Stream
-from magnetar import __version__
-from magnetar.errors import MagnetarError
+from demo.report import combine, last_line, show, show_fragments, write
+from demo.steps import TOPIC, Claim, Steps
+from demo.stream import Pause, PlannedKill, Stream
+from magnetar import Client, __version__
+from magnetar.errors import MagnetarError, NotSupported
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import ProcessFailed
+from server.local.zookeeper import ZooKeeper, find_zookeeper
 
-TOPIC = "persistent://public/default/flights"
-RETENTION_MINUTES = 24 * 60
-"""The topic's retention, which keeps consumed messages so that they can be read back."""
+MARGIN_FLIGHTS = 8_000
+"""The flights before and after a kill, which the checks of the stripes need."""
+SHORT_STRIPES = "ledger.max_stripe_entries=1"
+"""By default a stripe has many entries, and the few megabytes here would spread unevenly."""
 PROGRESS_INTERVAL_S = 0.1
 RUN_LIMIT_S = 900.0
 REPEAT_INTERRUPT_S = 10.0
@@ -57,20 +60,41 @@ def _arguments() -> argparse.Namespace:
     )  # fmt: skip
     parser.add_argument("--report", type=Path, default=table.CACHE / "demo.json")
     parser.add_argument("--keep", action="store_true", help="keep the data and the logs")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    if arguments.flights < 3 * MARGIN_FLIGHTS or arguments.producers < 1:
+        parser.error(f"give at least {3 * MARGIN_FLIGHTS} flights and one producer")
+    return arguments
 
 
-def _planned(
-    arguments: argparse.Namespace, cluster: ProcessCluster, owner: str, count: int
-) -> list[PlannedKill]:
-    victim = cluster.bookie_names[-1]
-    return [
-        PlannedKill(max(1, int(count * fraction)), role, name, cluster.kill)
-        for role, name, fraction in (
-            ("bookie", victim, arguments.kill_bookie_at),
-            ("owner broker", owner, arguments.kill_broker_at),
+def _pauses(
+    arguments: argparse.Namespace,
+    cluster: ProcessCluster,
+    client: Client,
+    stream: Stream,
+    steps: Steps,
+) -> list[Pause]:
+    async def kill_bookie() -> None:
+        stream.kill_soon(PlannedKill("bookie", await steps.bookie_in_use(), cluster.kill))
+
+    async def kill_owner() -> None:
+        await stream.send_delayed(client)
+        stream.kill_soon(PlannedKill("owner broker", await cluster.owner_of(TOPIC), cluster.kill))
+
+    count = len(stream.live.flights)
+    latest = count - MARGIN_FLIGHTS
+    kills = [
+        Pause(min(max(2 * MARGIN_FLIGHTS, int(count * fraction)), latest), action)
+        for fraction, action in (
+            (arguments.kill_bookie_at, kill_bookie),
+            (arguments.kill_broker_at, kill_owner),
         )
         if fraction <= 1
+    ]
+    undisturbed = min((kill.at_flight for kill in kills), default=latest)
+    return [
+        Pause(undisturbed // 2, steps.check_striping_and_add_bookie),
+        Pause(undisturbed, steps.check_nothing_moved),
+        *kills,
     ]
 
 
@@ -97,9 +121,22 @@ async def _run(
     cluster: ProcessCluster,
     flights: Sequence[Flight],
     console: Console,
-) -> Stream:
+) -> tuple[Stream, list[Claim]]:
     stream = Stream(cluster.service_url, TOPIC, flights, arguments.producers)
-    kills = _planned(arguments, cluster, await cluster.owner_of(TOPIC), len(flights))
+    async with Client(cluster.service_url) as client:
+        steps = Steps(cluster, client, console)
+        await steps.create_tenant()
+        console.print(f"publishing {len(flights):,} flights, keyed by tail number")
+        await _with_progress(stream, _pauses(arguments, cluster, client, stream, steps), console)
+        for kill in stream.counts.kills:
+            await steps.check_kill(kill)
+            if stream.delayed and kill.name in cluster.broker_names:
+                steps.check_delayed(stream.delayed, kill)
+        show_fragments(console, await steps.ledgers(), cluster.bookie_names, stream.counts)
+    return stream, steps.claims
+
+
+async def _with_progress(stream: Stream, pauses: Sequence[Pause], console: Console) -> None:
     columns = (
         TextColumn("{task.description:14}"),
         BarColumn(),
@@ -107,14 +144,23 @@ async def _run(
         TimeElapsedColumn(),
     )
     with Progress(*columns, console=console) as progress:
-        following = asyncio.create_task(_follow(stream, progress, len(flights)))
+        following = asyncio.create_task(_follow(stream, progress, len(stream.live.flights)))
         try:
-            await stream.run(kills)
+            await stream.run(pauses)
             await stream.read_back()
             await asyncio.sleep(2 * PROGRESS_INTERVAL_S)
         finally:
             following.cancel()
-    return stream
+
+
+def _zookeeper(console: Console) -> ZooKeeper | None:
+    try:
+        zookeeper = find_zookeeper(table.CACHE / "zookeeper", console.out)
+    except NotSupported as reason:
+        console.out(f"the metadata is in the embedded store, because {reason}")
+        return None
+    console.out(f"the metadata is in {zookeeper.description}")
+    return zookeeper
 
 
 def _demonstrate(arguments: argparse.Namespace, console: Console, folder: Path) -> bool:
@@ -123,28 +169,28 @@ def _demonstrate(arguments: argparse.Namespace, console: Console, folder: Path) 
     # The table never changes, so garbage collection of it would only stall the clients.
     gc.freeze()
     cluster = ProcessCluster(
-        folder, policies={"retention_minutes": str(RETENTION_MINUTES), "retention_bytes": "-1"}
+        folder, zookeeper=_zookeeper(console), broker_options=["--set", SHORT_STRIPES]
     )
     began_s = time.perf_counter()
     with cluster:
         for name, child in cluster.children.items():
             console.print(f"  {name:10} pid {child.pid}, port {cluster.ports[name]}")
-        console.print(
-            f"ready in {time.perf_counter() - began_s:.1f} s; publishing "
-            f"{len(flights):,} flights, keyed by tail number"
-        )
-        stream = asyncio.run(_run(arguments, cluster, flights, console))
+        console.print(f"ready in {time.perf_counter() - began_s:.1f} s, with {SHORT_STRIPES}")
+        stream, claims = asyncio.run(_run(arguments, cluster, flights, console))
     if os.environ.get("LOSE") == "1":
         console.print("[yellow]LOSE=1: one row is dropped before comparing")
         stream.log.forget(len(flights) // 2)
     log, live = stream.log.verdict(), stream.live.verdict()
     show(console, stream.counts, log, live)
     versions = f"magnetar {__version__}, Python {platform.python_version()}"
-    write(arguments.report, stream.counts, log, live, versions)
+    write(arguments.report, stream.counts, log, live, claims, versions)
     verdict = combine(log, live)
     console.print(f"report: {arguments.report}", highlight=False)
     print(last_line(verdict), flush=True)
-    return verdict.clean
+    untrue = [claim for claim in claims if not claim.holds]
+    for claim in untrue:
+        print(f"demo: not true: {claim.text}", file=sys.stderr)
+    return verdict.clean and not untrue
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
@@ -167,7 +213,7 @@ def _print_error(error: Exception) -> None:
 
 def main() -> int:
     arguments = _arguments()
-    console = Console(stderr=False)
+    console = Console(highlight=False)
     # SIGTERM and the time limit stop all processes, just as Ctrl-C does.
     signal.signal(signal.SIGINT, signal.default_int_handler)  # background jobs start without it
     signal.signal(signal.SIGTERM, _interrupt)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,7 +13,9 @@ from rich.console import Console
 from rich.table import Table
 
 from demo.comparison import Verdict
+from demo.steps import Claim
 from demo.stream import Counts
+from magnetar.admin.placement_values import LedgerPlacement
 
 PHASE_COLUMNS = (
     "", "flights", "time", "per second", "redelivered", "lost", "twice", "disorder",
@@ -44,6 +47,24 @@ def last_line(verdict: Verdict) -> str:
 
 def _rate(count: int, seconds: float) -> str:
     return f"{count / seconds:,.0f}" if seconds > 0 else "-"
+
+
+def show_fragments(
+    console: Console, ledgers: Sequence[LedgerPlacement], bookies: Sequence[str], counts: Counts
+) -> None:
+    """Print one row for each fragment, with a mark under the bookies of its ensemble."""
+    killed = {kill.name for kill in counts.kills}
+    table = Table("ledger", "entries", box=SIMPLE_HEAD, title="Which bookie has which fragment")
+    for name in bookies:
+        table.add_column(f"(killed)\n{name}" if name in killed else name, justify="center")
+    for ledger in ledgers:
+        for fragment in ledger.fragments:
+            if fragment.entries:
+                last = fragment.first_entry + fragment.entries - 1 if fragment.entries > 0 else "?"
+                marks = ("x" if name in fragment.bookies else "" for name in bookies)
+                table.add_row(str(ledger.ledger_id), f"{fragment.first_entry} to {last}", *marks)
+    console.print()
+    console.print(table)
 
 
 def show(console: Console, counts: Counts, log: Verdict, live: Verdict) -> None:
@@ -81,14 +102,17 @@ def show(console: Console, counts: Counts, log: Verdict, live: Verdict) -> None:
         console.print(f"[red]first lost rows: {', '.join(map(str, log.lost_rows))}")
 
 
-def write(file: Path, counts: Counts, log: Verdict, live: Verdict, versions: str) -> None:
+def write(
+    file: Path, counts: Counts, log: Verdict, live: Verdict, claims: Sequence[Claim], versions: str
+) -> None:
     """Write the result to a JSON file."""
     file.parent.mkdir(parents=True, exist_ok=True)
     report = {
         "written": datetime.now(UTC).isoformat(timespec="seconds"),
         "versions": versions,
         "result": asdict(combine(log, live)),
-        "clean": combine(log, live).clean,
+        "clean": combine(log, live).clean and all(claim.holds for claim in claims),
+        "claims": [asdict(claim) for claim in claims],
         "published": {"flights": counts.acknowledged, "seconds": round(counts.publish_s, 3)},
         "live": {
             **asdict(live), "redelivered": live.duplicated, "seconds": round(counts.live_s, 3),

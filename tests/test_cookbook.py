@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from server.local.ports import free_port
 from tests.documented_programs import REPOSITORY, run, url
+from tests.server.local.home import home
 
 COOKBOOK = REPOSITORY / "docs" / "cookbook"
 PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")
@@ -45,7 +45,7 @@ TOPIC = re.compile(
 TIMES = [1, pytest.param(2, marks=pytest.mark.slow)]
 """Programs must also work when a reader runs them a second time."""
 
-__all__ = ["url"]
+__all__ = ["home", "url"]
 
 
 def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
@@ -97,21 +97,13 @@ def test_shell_session_runs(session: str, times: int, url: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.timeout(SESSION_LIMIT_S + 30)
-def test_two_sites_fail_over_and_back(tmp_path: Path) -> None:
-    ports = {"7650": str(free_port()), "7651": str(free_port())}
-    page = re.sub("|".join(ports), lambda found: ports[found[0]], TWO_SITES.read_text())
-    page = BLOCK.sub(r"```sh\npython - <<'END'\n\1END\n```", page)
-    start = (
-        f"cd {tmp_path}; PATH={Path(sys.executable).parent}:$PATH\n"
-        "trap 'kill $(jobs -pr) 2>/dev/null || true' EXIT\n"
-    )
+@pytest.mark.usefixtures("home")
+def test_two_sites_fail_over_and_back() -> None:
+    page = BLOCK.sub(r"```sh\npython - <<'END'\n\1END\n```", TWO_SITES.read_text())
+    start = f"PATH={Path(sys.executable).parent}:$PATH\n"
 
     printed = run(
-        "bash",
-        "-euc",
-        start + "".join(SHELL.findall(page)),
-        limit_s=SESSION_LIMIT_S,
-        url=f"magnetar://127.0.0.1:{ports['7650']}",
+        "bash", "-euc", start + "".join(SHELL.findall(page)), limit_s=SESSION_LIMIT_S, url=""
     )
 
     assert re.findall(r"^\d$", printed, re.M) == [*"12345"], printed

@@ -37,16 +37,20 @@ def start(report: Path, **environment: str) -> subprocess.Popen[str]:
     )  # fmt: skip
 
 
-def test_two_kills_lose_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize("java", [True, False])
+def test_two_kills_lose_nothing(tmp_path: Path, java: bool) -> None:
     report = tmp_path / "report.json"
+    environment = {} if java else {"PATH": str(tmp_path), "JAVA_HOME": ""}
 
-    with start(report) as demo:
+    with start(report, **environment) as demo:
         output, _ = demo.communicate(timeout=LIMIT_S)
 
     assert demo.returncode == 0, output
     assert output.splitlines()[-1] == "lost 0, duplicated 0, out of order 0"
     found = json.loads(report.read_text())
     assert [kill["role"] for kill in found["kills"]] == ["bookie", "owner broker"]
+    assert [claim["holds"] for claim in found["claims"]] == [True] * 6
+    assert java or "embedded store, because there is no `java`" in output
     assert (found["clean"], found["live"]["lost"]) == (True, 0)
 
 

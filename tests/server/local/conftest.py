@@ -1,0 +1,3 @@
+from tests.server.local.home import home
+
+__all__ = ["home"]
