@@ -24,6 +24,7 @@ from typing import Any, Final
 from magnetar.admin.policy_text import parse_policy_value, policy_changes
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
+from magnetar.quantity import unit_of
 from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
 from tenants.group_policies import START, check_group_policy
@@ -736,9 +737,21 @@ def check_names(names: Iterable[str]) -> None:
     for name in names:
         if name not in _BY_NAME:
             name = name[:SHOWN_CHARACTERS]
-            near = get_close_matches(name, _BY_NAME, 1)
-            meant = f"; did you mean {near[0]}?" if near else "."
-            raise PolicyError(name, f"unknown{meant} Known policies: {', '.join(_BY_NAME)}")
+            near = " or ".join(_similar_names(name))
+            meant = f"; did you mean {near}?" if near else "."
+            raise PolicyError(
+                name, f"unknown{meant} `magnetar admin policies effective` lists all policies"
+            )
+
+
+def _similar_names(name: str) -> list[str]:
+    """Return the policies that differ only in a unit or in further words, or else the closest."""
+    stem = name.rpartition("_")[0] if unit_of(name) else name
+    return (
+        [known for known in _BY_NAME if known.rpartition("_")[0] == stem]
+        or [known for known in _BY_NAME if f"_{name}_" in f"_{known}_"][:3]
+        or get_close_matches(name, _BY_NAME, 1)
+    )
 
 
 def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:

@@ -98,6 +98,8 @@ def test_service_urls(monkeypatch: pytest.MonkeyPatch) -> None:
     [
         ("127.0.0.1:6650", "magnetar://127.0.0.1:6650"),
         ("pulsar://a:1,b:2/", "magnetar://a:1,b:2"),
+        ("http://a:8080/admin/v2", "magnetar://a:6650"),
+        ("https://[::1]:8443", r"magnetar\+tls://\[::1\]:6650"),
         ("http://", "magnetar://host:port"),
         ("", "magnetar://host:port"),
     ],

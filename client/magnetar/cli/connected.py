@@ -46,14 +46,20 @@ def connected(url: str) -> Iterator[Client]:
 
 
 def warn_of_new_topics(
-    client: Client, topics: Iterable[str], since_ms: int, *, may_be_patterns: bool = False
+    client: Client,
+    topics: Iterable[str],
+    since_ms: int,
+    *,
+    may_be_patterns: bool = False,
+    is_consumer: bool = False,
 ) -> None:
     """Warn if this command created a topic automatically, probably because its name was mistyped.
 
     `since_ms` is the time when the command started. With `may_be_patterns`, a name that contains
-    `*` is reported as a probable pattern. The warning is printed only if stderr is a terminal.
+    `*` is reported as a probable pattern. A consumer reports every new topic, since it would wait
+    there in vain. Other commands warn only on a terminal, and only if a topic has a similar name.
     """
-    if not sys.stderr.isatty():
+    if not (is_consumer or sys.stderr.isatty()):
         return
     for topic in topics:
         name = TopicName.parse(topic).base
@@ -61,7 +67,9 @@ def warn_of_new_topics(
             if client.admin.topics.get(name.full).created_ms >= since_ms:
                 is_pattern = may_be_patterns and "*" in name.local
                 hint = _as_pattern(name) if is_pattern else similar_topic_hint(client.admin, name)
-                if hint:
+                if is_consumer:
+                    typer.echo(f"created the topic {name.local}{hint}", err=True)
+                elif hint:
                     typer.echo(f"{name.local} is a new topic{hint}", err=True)
 
 

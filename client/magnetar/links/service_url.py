@@ -6,6 +6,7 @@ The scheme `magnetar+tls://` enables TLS. Semicolons separate the brokers of dif
 from __future__ import annotations
 
 import os
+import re
 from dataclasses import dataclass
 
 from magnetar.errors import InvalidArgument
@@ -14,6 +15,7 @@ from magnetar.runtime.network import Address
 DEFAULT_PORT = 6650
 DEFAULT_URL = "magnetar://127.0.0.1:6650"
 ENVIRONMENT_VARIABLE = "MAGNETAR_SERVICE_URL"
+_HOST = re.compile(r"\[[^]]+\]|[^:/,;]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +39,12 @@ class ServiceUrl:
         """Parse a service URL, in which ports are optional. Raises InvalidArgument."""
         scheme, separator, rest = text.strip().partition("://")
         scheme = scheme.lower()
+        if scheme in ("http", "https") and (host := _HOST.match(rest)):
+            meant = f"magnetar{'+tls' if scheme == 'https' else ''}://{host[0]}:{DEFAULT_PORT}"
+            raise InvalidArgument(
+                f"invalid service URL {text!r}: clients use the broker's own port, not its HTTP"
+                f" port; for the default port, write {meant}"
+            )
         if not separator or scheme not in ("magnetar", "magnetar+tls"):
             meant = f"magnetar://{(rest if separator else scheme).rstrip('/') or 'host:port'}"
             raise InvalidArgument(f"invalid service URL {text!r}; write {meant}")

@@ -321,7 +321,15 @@ def test_perf_commands(cluster: MemoryCluster) -> None:
     from magnetar.cli.messaging import load
 
     def run(topic: str, rate: int, seconds: float, publish: bool, consume: bool) -> Any:
-        return THREAD.run(load._run(cluster.url, topic, rate, 64, seconds, publish, consume))
+        options = load.Load(
+            topic=topic,
+            rate=rate,
+            size=64,
+            seconds=seconds,
+            producers=int(publish),
+            consume=consume,
+        )
+        return THREAD.run(load._run(cluster.url, options))
 
     report = run("perf", 200, 0.3, True, True)
     fast = run("fast", 0, 0.1, True, False)

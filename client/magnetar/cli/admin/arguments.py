@@ -10,13 +10,18 @@ import typer
 
 from magnetar.cli import completion
 from magnetar.cli.connected import connected
-from magnetar.errors import InvalidArgument
+from magnetar.cli.printing import note
+from magnetar.errors import InvalidArgument, ResourceExists
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
     from magnetar.scheduled_id import ScheduledId
 
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+IfNotExists = Annotated[
+    bool,
+    typer.Option("--if-not-exists", help="If it already exists, leave it unchanged and succeed."),
+]
 Subscription = Annotated[
     str,
     typer.Argument(
@@ -67,6 +72,17 @@ def administration(url: str) -> Iterator[Admin]:
     """Create a client for one command, and yield the client's administration API."""
     with connected(url) as client:
         yield client.admin
+
+
+@contextmanager
+def creating(if_not_exists: bool) -> Iterator[None]:
+    """End the block with a note instead of ResourceExists, if `--if-not-exists` is given."""
+    try:
+        yield
+    except ResourceExists as error:
+        if not if_not_exists:
+            raise ResourceExists(f"{error}; --if-not-exists accepts that") from error
+        note(f"nothing was changed: {error}")
 
 
 def confirm(yes: bool, what: str, name: str) -> None:

@@ -8,7 +8,14 @@ import typer
 
 from magnetar.admin.policy_text import policy_changes
 from magnetar.cli import completion
-from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
+from magnetar.cli.admin.arguments import (
+    IfNotExists,
+    Namespace,
+    Yes,
+    administration,
+    confirm,
+    creating,
+)
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, names, plain, record, report_change
@@ -28,6 +35,7 @@ def create(
         list[str] | None,
         typer.Option(metavar="NAME=VALUE", help="Policy to set on the namespace; can be repeated."),
     ] = None,
+    if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -40,7 +48,10 @@ def create(
         name: value for name, value in policy_changes(policy or []).items() if value is not None
     }
     with administration(url) as admin:
-        made = admin.namespaces.create(namespace, policies)
+        made = None
+        with creating(if_not_exists):
+            made = admin.namespaces.create(namespace, policies)
+        made = made or admin.namespaces.get(namespace)
     dump(output, made) if output.structured else record(plain(made))
 
 

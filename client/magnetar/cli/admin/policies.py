@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.admin.policy_text import policy_changes
+from magnetar.admin.policy_text import format_policy_value, policy_changes
 from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
 from magnetar.cli.connected import similar_topic_hint
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -45,10 +46,12 @@ def set_policies(
 ) -> None:
     """Set policies on the cluster, a namespace or a topic.
 
-    The command then prints all policies of that cluster, namespace or topic.
+    Durations and sizes may have a unit, such as 7d or 10GB. `magnetar admin policies effective`
+    lists the names. The command prints all policies of that cluster, namespace or topic.
 
     \b
-    magnetar admin policies set retention_minutes=60 --namespace shop/orders
+    magnetar admin policies set retention_minutes=7d --namespace shop/orders
+    magnetar admin policies set retention_bytes=10GB --topic orders
     magnetar admin policies set retention_minutes= --namespace shop/orders
     magnetar admin policies set ack_quorum=2 --cluster
     """
@@ -102,13 +105,18 @@ def get(
     _show(found, output)
 
 
-def _show(found: Mapping[str, object], output: Format) -> None:
+def _shown(name: str, value: int | bool | str) -> int | bool | str:
+    """Add a unit on a terminal. Scripts read plain numbers from the table."""
+    return format_policy_value(name, value) if sys.stdout.isatty() else value
+
+
+def _show(found: Mapping[str, int | bool | str], output: Format) -> None:
     """Print policies, using the names that the `policies set` command accepts."""
     if output.structured:
         dump(output, found)
         return
     table(
-        ({"policy": name, "value": value} for name, value in found.items()),
+        ({"policy": name, "value": _shown(name, value)} for name, value in found.items()),
         "nothing is set at this level",
     )
 
@@ -134,7 +142,12 @@ def effective(
         return
     table(
         (
-            {"policy": one.name, "value": one.value, "source": one.source, "meaning": one.meaning}
+            {
+                "policy": one.name,
+                "value": _shown(one.name, one.value),
+                "source": one.source,
+                "meaning": one.meaning,
+            }
             for one in found
         ),
         "no policies",

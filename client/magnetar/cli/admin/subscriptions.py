@@ -6,7 +6,15 @@ from typing import Annotated
 
 import typer
 
-from magnetar.cli.admin.arguments import Member, Subscription, Yes, administration, confirm
+from magnetar.cli.admin.arguments import (
+    IfNotExists,
+    Member,
+    Subscription,
+    Yes,
+    administration,
+    confirm,
+    creating,
+)
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.seeking import seek_and_describe
 from magnetar.cli.admin.topic_report import report_subscription
@@ -24,7 +32,9 @@ from magnetar.cli.printing import (
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
-    help="Manage subscriptions and their backlogs.", no_args_is_help=True, rich_markup_mode=None
+    help="Manage subscriptions, see backlogs and replay messages.",
+    no_args_is_help=True,
+    rich_markup_mode=None,
 )
 Force = Annotated[bool, typer.Option(help="Disconnect its consumers instead of failing.")]
 
@@ -45,6 +55,7 @@ def create(
     topic: Topic,
     subscription: Subscription,
     at: Annotated[str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")] = "latest",
+    if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -55,14 +66,17 @@ def create(
     magnetar admin subscriptions create orders billing --at 2h
     """
     start = where(at)
-    with administration(url) as admin:
+    with administration(url) as admin, creating(if_not_exists):
         admin.subscriptions.create(topic, subscription, resolved(admin, topic, start))
-    report_change(
-        output,
-        f"created subscription {subscription} of {topic} at {at}",
-        topic=topic,
-        subscription=subscription,
-    )
+        report_change(
+            output,
+            f"created subscription {subscription} of {topic} at {at}",
+            topic=topic,
+            subscription=subscription,
+        )
+        return
+    if output.structured:
+        dump(output, {"topic": topic, "subscription": subscription})
 
 
 @app.command("list")

@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
-from magnetar.admin.policy_text import policy_changes
+from magnetar.admin.policy_text import parse_policy_value, policy_changes
 from magnetar.cli import completion
-from magnetar.cli.admin.arguments import Yes, administration, confirm
+from magnetar.cli.admin.arguments import IfNotExists, Yes, administration, confirm, creating
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, pairs
 from magnetar.cli.printing import dump, names, plain, record, report_change, table
@@ -41,6 +41,7 @@ def create(
         ),
     ] = None,
     property: Properties = None,
+    if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -50,12 +51,15 @@ def create(
     magnetar admin tenants create shop --admin-role shop-operators
     """
     with administration(url) as admin:
-        made = admin.tenants.create(
-            tenant,
-            admin_roles=admin_role or (),
-            allowed_clusters=cluster or (),
-            properties=pairs(property),
-        )
+        made = None
+        with creating(if_not_exists):
+            made = admin.tenants.create(
+                tenant,
+                admin_roles=admin_role or (),
+                allowed_clusters=cluster or (),
+                properties=pairs(property),
+            )
+        made = made or admin.tenants.get(tenant)
     dump(output, made) if output.structured else record(plain(made))
 
 
@@ -129,10 +133,11 @@ def set_limits(
 
     \b
     magnetar admin tenants set-limits shop publish_rate_messages=5000 max_topics=200
-    magnetar admin tenants set-limits shop max_storage_bytes=50_000_000_000
+    magnetar admin tenants set-limits shop max_storage_bytes=50GB
     """
     wanted: dict[str, int | None] = {}
-    for name, value in policy_changes(changes).items():
+    for name, given in policy_changes(changes).items():
+        value = None if given is None else parse_policy_value(name, given)
         if isinstance(value, str):
             raise InvalidArgument(f"invalid {name} {value!r}; use a whole number, without a unit")
         wanted[name] = value

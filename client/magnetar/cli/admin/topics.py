@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli import completion
-from magnetar.cli.admin.arguments import Yes, administration, confirm
+from magnetar.cli.admin.arguments import IfNotExists, Yes, administration, confirm, creating
 from magnetar.cli.admin.topic_report import report, report_placement, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
@@ -65,6 +65,7 @@ def create(
     topic: Topic,
     partitions: Partitions = 0,
     property: Properties = None,
+    if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -74,7 +75,11 @@ def create(
     magnetar admin topics create orders --partitions 4
     """
     with administration(url) as admin:
-        _show(admin.topics.create(topic, partitions, pairs(property)), output)
+        info = None
+        with creating(if_not_exists):
+            info = admin.topics.create(topic, partitions, pairs(property))
+        info = info or admin.topics.get(topic)
+    _show(info, output)
 
 
 @app.command()

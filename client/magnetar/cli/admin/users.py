@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import typer
 
 from magnetar.admin.definitions import User
-from magnetar.cli.admin.arguments import administration
+from magnetar.cli.admin.arguments import IfNotExists, administration, creating
 from magnetar.cli.admin.user_files import users_in
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.users import read_password
@@ -57,6 +57,7 @@ def create(
     cluster: Cluster = False,
     groups: Groups = None,
     file: PasswordFile = None,
+    if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -66,9 +67,12 @@ def create(
     magnetar admin users create alice --tenant shop --group fleet
     """
     tenant, password = _owner(tenant, cluster), _password(file)
-    with administration(url) as admin:
+    with administration(url) as admin, creating(if_not_exists):
         admin.users.create(name, password, tenant=tenant, groups=groups or ())
-    report_result(output, f"created user {name}", user=name, tenant=tenant)
+        report_result(output, f"created user {name}", user=name, tenant=tenant)
+        return
+    if output.structured:
+        dump(output, {"user": name, "tenant": tenant})
 
 
 @app.command("list")

@@ -91,7 +91,7 @@ def consume(
             tags=tags,
         ) as consumer,
     ):
-        warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True)
+        warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True, is_consumer=True)
         _print(consumer, count, wait_ms, printer)
 
 

@@ -1,4 +1,4 @@
-"""The load generator of `magnetar perf`, with one producer and one consumer.
+"""The load generator of `magnetar perf`, with producers that take turns and one consumer.
 
 The load is open-loop: messages are sent on a schedule, without waiting for earlier sends to finish.
 Each payload starts with its intended send time. Publish latency and end-to-end latency are both
@@ -13,13 +13,16 @@ import time
 from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
-from itertools import accumulate
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from dataclasses import dataclass, field
+from itertools import accumulate, cycle
 from typing import Any
 
+from magnetar.cli.operating.progress import Progress
+from magnetar.cli.printing import counted, note
 from magnetar.client import Client
 from magnetar.enums import InitialPosition
-from magnetar.errors import MagnetarError, OperationTimeout, ProducerQueueFull
+from magnetar.errors import MagnetarError, OperationTimeout, ProducerQueueFull, ResourceExists
 from magnetar.message import Message
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket, Tickets
@@ -33,6 +36,22 @@ MAX_LATENCY_US = 600_000_000
 EXACT_BITS = 11
 """Each latency is rounded to this many significant bits, which keeps the histogram small."""
 PERCENTILES = (50, 90, 99, 99.9, 100)
+PROGRESS_INTERVAL_S = 1.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Load:
+    """The options of one run."""
+
+    topic: str
+    seconds: float
+    rate: int = 0
+    """The messages per second of all producers together. 0 means as many as possible."""
+    size: int = 0
+    producers: int = 1
+    consume: bool = True
+    subscription: str = ""
+    temporary: bool = False
 
 
 class _Latencies:
@@ -62,25 +81,40 @@ def _stamped(due_ns: int, filler: bytes) -> bytes:
     return due_ns.to_bytes(STAMP_BYTES, "little") + filler
 
 
+@dataclass(slots=True)
+class _Sender:
+    """A producer with its unconfirmed sends, so that it adds no latency to those of another."""
+
+    producer: AnyProducer
+    waiting: deque[tuple[int, Ticket | Tickets]] = field(default_factory=deque)
+    arrived: asyncio.Event = field(default_factory=asyncio.Event)
+
+
 class _Publisher:
-    def __init__(self, producer: AnyProducer, rate: int, size: int, seconds: float) -> None:
-        self._producer = producer
+    def __init__(self, producers: list[AnyProducer], rate: int, size: int, seconds: float) -> None:
+        self._senders = [_Sender(producer) for producer in producers]
+        self._turns = cycle(self._senders)
+        self._sender = next(self._turns)
         self._rate, self._seconds = rate, seconds
         self._filler = os.urandom(max(size - STAMP_BYTES, 0))
-        self._waiting: deque[tuple[int, Ticket | Tickets]] = deque()
-        self._arrived = asyncio.Event()
         self._latencies = _Latencies()
         self.sent = 0
 
     async def run(self) -> dict[str, object]:
-        settling = asyncio.create_task(self._settle())
+        settling = [asyncio.create_task(self._settle(sender)) for sender in self._senders]
         begun_ns = time.perf_counter_ns()
-        await (self._paced(begun_ns) if self._rate else self._saturate(begun_ns))
-        await self._producer.flush()
-        elapsed_s = (time.perf_counter_ns() - begun_ns) / 1e9
-        while self._waiting:
-            await asyncio.sleep(0.001)
-        settling.cancel()
+        try:
+            await (self._paced(begun_ns) if self._rate else self._saturate(begun_ns))
+            for sender in self._senders:
+                await sender.producer.flush()
+            elapsed_s = (time.perf_counter_ns() - begun_ns) / 1e9
+            for sender, task in zip(self._senders, settling, strict=True):
+                while sender.waiting:
+                    if task.done():
+                        task.result()  # raises the error of a message
+                    await asyncio.sleep(0.001)
+        finally:
+            await _stop(*settling)
         return {
             "messages": self.sent,
             "seconds": round(elapsed_s, 3),
@@ -99,9 +133,9 @@ class _Publisher:
             while self.sent < due:
                 due_ns = begun_ns + int(self.sent * interval_ns)
                 try:
-                    ticket = self._producer.send(_stamped(due_ns, self._filler))
+                    ticket = self._sender.producer.send(_stamped(due_ns, self._filler))
                 except ProducerQueueFull:
-                    await self._producer.ready()
+                    await self._sender.producer.ready()
                     continue
                 self.sent += 1
                 self._wait_for(due_ns, ticket)
@@ -112,25 +146,29 @@ class _Publisher:
         end_ns = begun_ns + int(self._seconds * 1e9)
         messages = max(min(CHUNK_MESSAGES, (1 << 20) // (len(self._filler) + 1)), 1)
         while (now_ns := time.perf_counter_ns()) < end_ns:
-            tickets = await self._producer.send_many([_stamped(now_ns, self._filler)] * messages)
+            tickets = await self._sender.producer.send_many(
+                [_stamped(now_ns, self._filler)] * messages
+            )
             self.sent += messages
             self._wait_for(now_ns, tickets)
             await asyncio.sleep(0)
 
     def _wait_for(self, due_ns: int, ticket: Ticket | Tickets) -> None:
-        self._waiting.append((due_ns, ticket))
-        self._arrived.set()
+        """Note a send of the current producer, and turn to the next producer."""
+        self._sender.waiting.append((due_ns, ticket))
+        self._sender.arrived.set()
+        self._sender = next(self._turns)
 
-    async def _settle(self) -> None:
+    async def _settle(self, sender: _Sender) -> None:
         while True:
-            await self._arrived.wait()
-            self._arrived.clear()
-            while self._waiting:
-                due_ns, ticket = self._waiting[0]
+            await sender.arrived.wait()
+            sender.arrived.clear()
+            while sender.waiting:
+                due_ns, ticket = sender.waiting[0]
                 if not ticket.done():
                     await ticket
                 self._latencies.record(due_ns, time.perf_counter_ns())
-                self._waiting.popleft()
+                sender.waiting.popleft()
 
 
 class _Receiver:
@@ -167,10 +205,32 @@ class _Receiver:
         return found
 
 
+@asynccontextmanager
+async def _progress(describe: Callable[[], str]) -> AsyncIterator[None]:
+    async def show() -> None:
+        begun_s = time.perf_counter()
+        with Progress() as progress:
+            while True:
+                await asyncio.sleep(PROGRESS_INTERVAL_S)
+                progress.show(f"{time.perf_counter() - begun_s:.0f} s: {describe()}")
+
+    showing = asyncio.create_task(show())
+    try:
+        yield
+    finally:
+        await _stop(showing)
+
+
+async def _stop(*tasks: asyncio.Task[Any]) -> None:
+    for task in tasks:
+        task.cancel()
+    await asyncio.gather(*tasks, return_exceptions=True)
+
+
 async def _read(client: Client, topic: str, seconds: float) -> dict[str, object]:
     receiver = _Receiver(every_latency=False)
     reader = await client.create_reader(topic, InitialPosition.Earliest)
-    async with reader:
+    async with reader, _progress(lambda: f"{receiver.messages:,} received"):
         end_s = time.perf_counter() + seconds
         while (left_s := end_s - time.perf_counter()) > 0:
             try:
@@ -180,11 +240,30 @@ async def _read(client: Client, topic: str, seconds: float) -> dict[str, object]
     return receiver.report(latency=False)
 
 
-async def _publish(
-    client: Client, topic: str, rate: int, size: int, seconds: float
-) -> dict[str, object]:
-    async with await client.create_producer(topic) as producer:
-        return await _Publisher(producer, rate, size, seconds).run()
+@asynccontextmanager
+async def _publishing(client: Client, load: Load) -> AsyncIterator[_Publisher]:
+    async with AsyncExitStack() as stack:
+        producers = [
+            await stack.enter_async_context(client.create_producer(load.topic))
+            for _ in range(load.producers)
+        ]
+        publisher = _Publisher(producers, load.rate, load.size, load.seconds)
+        try:
+            yield publisher
+        finally:
+            if publisher.sent and not load.temporary:
+                note(
+                    f"sent {counted(publisher.sent, 'message')} to {load.topic}, which keeps them"
+                    " like any others; with --temporary, a run deletes its topic"
+                )
+
+
+async def _publish(client: Client, load: Load) -> dict[str, object]:
+    async with (
+        _publishing(client, load) as publisher,
+        _progress(lambda: f"{publisher.sent:,} sent"),
+    ):
+        return await publisher.run()
 
 
 @asynccontextmanager
@@ -210,15 +289,13 @@ async def _receiving(
         await client.admin.subscriptions.delete(topic, subscription, force=True)
 
 
-async def _end_to_end(
-    client: Client, topic: str, rate: int, size: int, seconds: float, subscription: str
-) -> dict[str, object]:
-    receiver = _Receiver(every_latency=rate > 0)
+async def _end_to_end(client: Client, load: Load) -> dict[str, object]:
+    receiver = _Receiver(every_latency=load.rate > 0)
     async with (
-        client.create_producer(topic) as producer,
-        _receiving(client, topic, subscription) as receive_many,
+        _publishing(client, load) as publisher,
+        _receiving(client, load.topic, load.subscription) as receive_many,
+        _progress(lambda: f"{publisher.sent:,} sent, {receiver.messages:,} received"),
     ):
-        publisher = _Publisher(producer, rate, size, seconds)
 
         async def receive() -> None:
             while not publishing.done() or receiver.messages < publisher.sent:
@@ -229,45 +306,43 @@ async def _end_to_end(
         try:
             published = await publishing
             if receiver.messages < publisher.sent:
-                async with asyncio.timeout(max(seconds, 30)):
+                async with asyncio.timeout(max(load.seconds, 30)):
                     await receiving
         finally:
             receiving.cancel()
     return {"publish": published, "consume": receiver.report(latency=True)}
 
 
-async def _run(
-    url: str,
-    topic: str,
-    rate: int,
-    size: int,
-    seconds: float,
-    publish: bool,
-    consume: bool,
-    subscription: str = "",
-) -> dict[str, object]:
-    async with Client(url) as client:
-        if publish and consume:
-            return await _end_to_end(client, topic, rate, size, seconds, subscription)
-        if publish:
-            return {"publish": await _publish(client, topic, rate, size, seconds)}
-        return {"consume": await _read(client, topic, seconds)}
+@asynccontextmanager
+async def _temporary_topic(client: Client, topic: str) -> AsyncIterator[None]:
+    try:
+        await client.admin.topics.create(topic)
+    except ResourceExists as error:
+        raise ResourceExists(f"{error}; --temporary needs the name of a new topic") from error
+    try:
+        yield
+    finally:
+        await client.admin.topics.delete(topic, force=True)
+        note(f"deleted the temporary topic {topic}")
 
 
-def run_load(
-    url: str,
-    topic: str,
-    rate: int,
-    size: int,
-    seconds: float,
-    publish: bool,
-    consume: bool,
-    subscription: str = "",
-) -> dict[str, object]:
+async def _run(url: str, load: Load) -> dict[str, object]:
+    async with (
+        Client(url) as client,
+        _temporary_topic(client, load.topic) if load.temporary else nullcontext(),
+    ):
+        if not load.producers:
+            return {"consume": await _read(client, load.topic, load.seconds)}
+        if load.consume:
+            return await _end_to_end(client, load)
+        return {"publish": await _publish(client, load)}
+
+
+def run_load(url: str, load: Load) -> dict[str, object]:
     """Run the load, and return its rates and latencies.
 
-    If `rate` is 0, messages are sent as fast as possible. Raises MagnetarError if an operation
-    fails or if some published messages are not received in time.
+    Raises MagnetarError if an operation fails or if some published messages are not received in
+    time.
     """
     run: Any = asyncio.run
     try:
@@ -277,18 +352,7 @@ def run_load(
     else:
         run = uvloop.run
     try:
-        report: dict[str, object] = run(
-            _run(
-                url=url,
-                topic=topic,
-                rate=rate,
-                size=size,
-                seconds=seconds,
-                publish=publish,
-                consume=consume,
-                subscription=subscription,
-            )
-        )
+        report: dict[str, object] = run(_run(url, load))
     except TimeoutError as error:
         raise MagnetarError("some published messages were not received in time") from error
     return report

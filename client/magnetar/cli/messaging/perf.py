@@ -7,7 +7,7 @@ the sender, that delay counts as latency. This avoids coordinated omission.
 from __future__ import annotations
 
 import json
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
@@ -15,7 +15,7 @@ from magnetar.cli import completion
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.units import in_unit
 
-app = typer.Typer(help="Measure throughput and latency.", no_args_is_help=True)
+app = typer.Typer(help="Measure throughput and latency in a load test.", no_args_is_help=True)
 
 Topic = Annotated[str, typer.Argument(help="Topic to use.", autocompletion=completion.topics)]
 Rate = Annotated[int, typer.Option(min=0, help="Messages per second; 0 means as fast as possible.")]
@@ -29,10 +29,22 @@ Seconds = Annotated[
         parser=in_unit("seconds", 0.1, whole=False), metavar="SPAN", help="Duration of the run."
     ),
 ]
+Producers = Annotated[
+    int,
+    typer.Option(min=1, max=100, help="Number of producers, which share the rate and one process."),
+]
+Temporary = Annotated[
+    bool,
+    typer.Option(
+        "--temporary", help="Create the topic, which must be new, and delete it at the end."
+    ),
+]
 
 
-def _report(result: dict[str, object]) -> None:
-    typer.echo(json.dumps(result, indent=2))
+def _run(url: str, **options: Any) -> None:
+    from magnetar.cli.messaging.load import Load, run_load
+
+    typer.echo(json.dumps(run_load(url, Load(**options)), indent=2))
 
 
 @app.command("produce")
@@ -41,20 +53,27 @@ def produce(
     rate: Rate = 0,
     size: Size = 1024,
     seconds: Seconds = 10,
+    producers: Producers = 1,
+    temporary: Temporary = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Publish messages, and print the rate and latencies as JSON."""
-    from magnetar.cli.messaging.load import run_load
-
-    _report(run_load(url, topic, rate, size, seconds, publish=True, consume=False))
+    _run(
+        url,
+        topic=topic,
+        rate=rate,
+        size=size,
+        seconds=seconds,
+        producers=producers,
+        temporary=temporary,
+        consume=False,
+    )
 
 
 @app.command("consume")
 def consume(topic: Topic, seconds: Seconds = 10, url: ServiceUrl = DEFAULT_URL) -> None:
     """Read from the earliest message, and print the rate as JSON."""
-    from magnetar.cli.messaging.load import run_load
-
-    _report(run_load(url, topic, 0, 0, seconds, publish=False, consume=True))
+    _run(url, topic=topic, seconds=seconds, producers=0)
 
 
 @app.command("e2e")
@@ -63,6 +82,8 @@ def end_to_end(
     rate: Rate = 1000,
     size: Size = 1024,
     seconds: Seconds = 10,
+    producers: Producers = 1,
+    temporary: Temporary = False,
     subscription: Annotated[
         str,
         typer.Option(
@@ -76,11 +97,17 @@ def end_to_end(
     """Measure publish and end-to-end latencies, and print them as JSON.
 
     By default it receives with a reader, so a topic without subscriptions keeps the messages.
-    """
-    from magnetar.cli.messaging.load import run_load
 
-    _report(
-        run_load(
-            url, topic, rate, size, seconds, publish=True, consume=True, subscription=subscription
-        )
+    \b
+    magnetar perf e2e load-test --temporary --producers 4 --rate 5000
+    """
+    _run(
+        url,
+        topic=topic,
+        rate=rate,
+        size=size,
+        seconds=seconds,
+        producers=producers,
+        temporary=temporary,
+        subscription=subscription,
     )

@@ -5,27 +5,22 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections import deque
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from itertools import chain
-from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple
 
 import typer
 
 from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.messaging.line_checks import LineChecks
 from magnetar.cli.messaging.lines import check_encoding, lines_of, shown, whole_of
+from magnetar.cli.messaging.sending import Sender
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic, pairs
 from magnetar.cli.parsing.times import POINT, WHEN, point_ms, time_ms
 from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.printing import counted
 from magnetar.errors import InvalidArgument, MessageTooLarge
 from magnetar.quantity import span_or_none_ms
-
-if TYPE_CHECKING:
-    from magnetar.sync import Producer
-    from magnetar.sync.ticket import Tickets
 
 MAX_LINE_BYTES: Final = 24 << 20
 """The maximum number of bytes to read from one line. No topic accepts a larger message."""
@@ -135,6 +130,13 @@ def produce(
     key: Annotated[
         str, typer.Option(help="Partition key of every message, which keeps them in order.")
     ] = "",
+    key_separator: Annotated[
+        str,
+        typer.Option(
+            metavar="TEXT",
+            help=r"Split each line at the first TEXT into key and message; \t means a tab.",
+        ),
+    ] = "",
     ordering_key: Annotated[
         str, typer.Option(help="Key for key-shared consumers, if it differs from --key.")
     ] = "",
@@ -168,11 +170,19 @@ def produce(
     """Publish messages.
 
     The number of durably stored messages is printed on stderr. The command stops at the first
-    message that fails. The exit status is 0 only if all messages were stored.
+    message that fails. The exit status is 0 only if all messages were stored. With --deliver, the
+    ids and due times of the first ten messages are printed on stderr too.
+
+    \b
+    magnetar produce orders -m hello --deliver 10m
+    magnetar produce orders -f orders.csv --key-separator ,
     """
     _refuse_extra_arguments(context, topic)
     from magnetar.enums import CompressionType, ProducerAccessMode
 
+    if key_separator and (key or whole_file):
+        raise InvalidArgument("--key-separator cannot be combined with --key or --whole-file")
+    separator = os.fsencode(key_separator.replace(r"\t", "\t"))
     options = {
         "properties": pairs(property),
         "tag": tag or None,
@@ -198,7 +208,7 @@ def produce(
         ) as producer,
     ):
         warn_of_new_topics(client, [topic], began_ms)
-        _send(producer, sources, options)
+        _send(Sender(producer, options, separator), sources)
 
 
 def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:
@@ -253,33 +263,50 @@ def _piped(lines: Iterator[list[bytes]], whole: bool) -> Iterator[list[bytes]]:
     return chain([first], lines)
 
 
-def _send(producer: Producer, sources: Iterable[Source], options: dict[str, Any]) -> None:
+def _send(sender: Sender, sources: Iterable[Source]) -> None:
     """Send the messages of all sources, and report how many were stored durably.
 
     Reading stops at the first failure. Otherwise a program that pipes lines to this command would
     assume that its lines are still being delivered.
     """
-    pending: deque[Tickets] = deque()
+    send_source = _send_keyed_source if sender.key_separator else _send_source
     try:
         for source in sources:
-            _send_source(producer, source, options, pending)
+            send_source(sender, source)
+            sender.producer.flush()
+            if source.checks:
+                source.checks.finish()
     finally:
-        count = producer.acknowledged_messages
-        are = "is" if count == 1 else "are"
-        typer.echo(f"{counted(count, 'message')} {are} durable", err=True)
+        sender.report()
 
 
-def _send_source(
-    producer: Producer, source: Source, options: dict[str, Any], pending: deque[Tickets]
-) -> None:
+def _send_keyed_source(sender: Sender, source: Source) -> None:
+    number = 0
+    for chunk in source.chunks:
+        for line in chunk:
+            number += 1
+            if source.checks and not source.checks.messages([line]):
+                continue
+            try:
+                if len(line) > MAX_LINE_BYTES:  # it may have been cut
+                    raise MessageTooLarge(f"it is longer than {MAX_LINE_BYTES} bytes")
+                sender.send_keyed(line)
+            except InvalidArgument as error:
+                sender.producer.flush()
+                raise type(error)(f"{source.name}, line {number}: {error}") from error
+        sender.producer.flush()
+
+
+def _send_source(sender: Sender, source: Source) -> None:
+    producer = sender.producer
     line = 1
     for chunk in source.chunks:
         for lines in _split_before_oversized(chunk, producer.max_message_size_bytes):
-            if not lines or _any_failed(pending):
+            if not lines or sender.has_failed():
                 producer.flush()
             messages = source.checks.messages(lines) if source.checks else lines
             try:
-                pending.append(producer.send_many(messages, **options))
+                sender.send(messages)
             except MessageTooLarge as error:
                 producer.flush()
                 line += lines.index(max(messages, key=len))
@@ -289,9 +316,6 @@ def _send_source(
                     f" {producer.max_message_size_bytes} bytes per message, including properties"
                 ) from error
             line += len(lines)
-    producer.flush()
-    if source.checks:
-        source.checks.finish()
 
 
 def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list[bytes]]:
@@ -307,11 +331,3 @@ def _split_before_oversized(lines: list[bytes], max_bytes: int) -> Iterator[list
                 yield from (lines[start:at], [line])
                 start = at + 1
     yield lines[start:]
-
-
-def _any_failed(pending: deque[Tickets]) -> bool:
-    """Remove completed sends from the front of the queue, and return whether any of them failed."""
-    while pending and pending[0].done():
-        if pending.popleft().error is not None:
-            return True
-    return False

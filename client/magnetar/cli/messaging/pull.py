@@ -81,7 +81,7 @@ def pull(
     ):
         if not _print(puller, count, wait_ms, printer):
             typer.echo("no messages", err=True)
-            warn_of_new_topics(client, [topic], began_ms)
+            warn_of_new_topics(client, [topic], began_ms, is_consumer=True)
 
 
 def _print(puller: PullConsumer, count: int, wait_ms: int, printer: Printer) -> int:

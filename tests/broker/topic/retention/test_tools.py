@@ -57,7 +57,8 @@ async def test_an_interrupted_measurement_leaves_nothing(sdk, subscription):
     async def has_begun():
         return (await sdk.admin.subscriptions.stats("orders", "billing")).backlog_messages > 3
 
-    running = asyncio.create_task(load._end_to_end(sdk, "orders", 100, 16, 600, subscription))
+    options = load.Load(topic="orders", rate=100, size=16, seconds=600, subscription=subscription)
+    running = asyncio.create_task(load._end_to_end(sdk, options))
     await eventually(has_begun)
     assert [name for name in await names(sdk) if name] == ["billing", *filter(None, [subscription])]
 
@@ -69,5 +70,5 @@ async def test_an_interrupted_measurement_leaves_nothing(sdk, subscription):
 
 async def test_a_measurement_does_not_take_an_existing_subscription(sdk):
     with pytest.raises(ResourceExists):
-        await load._end_to_end(sdk, "orders", 100, 16, 0.1, "billing")
+        await load._end_to_end(sdk, load.Load(topic="orders", seconds=0.1, subscription="billing"))
     assert (await sdk.admin.subscriptions.stats("orders", "billing")).backlog_messages == 1
