@@ -255,10 +255,9 @@ def of_space(report: SpaceReport) -> Iterator[Finding]:
             code=Code.SPACE_KEPT,
             problem=f"the space of {name} is not freed: {first.text}",
             effect=f"{size_bytes:,} bytes stay on the bookies",
-            remedy=(
-                "shorten the retention" if is_retained else "subscribe, or set a retention time"
-            )
-            + ", which deletes the older messages; or offload them to an object store",
+            remedy="offload the older messages to an object store; or "
+            + ("shorten the retention" if is_retained else "subscribe, or set a retention time")
+            + ", which deletes them",
             command=magnetar("admin policies set", "retention_minutes=60", topic=name)
             if first.reason != "retention_time"
             else magnetar("admin topics why-space", name),
