@@ -65,6 +65,24 @@ class Level(IntEnum):
     TOPIC = 2
 
 
+class PolicyGroup(StrEnum):
+    """The headings under which policies are listed, in their order."""
+
+    RETENTION = "Retention and expiry"
+    BACKLOG = "Backlog quota"
+    TOPICS = "Topics and publishing"
+    DELIVERY = "Delivery"
+    LEDGERS = "Copies and ledgers"
+    COMPACTION = "Compaction"
+    OFFLOAD = "Tiered storage"
+    SCHEMAS = "Schemas"
+    RATES = "Rates"
+    LIMITS = "Limits"
+    PLACEMENT = "Placement on brokers"
+    REPLICATION = "Geo-replication"
+    PROTOCOLS = "Kafka, MQTT and RocketMQ"
+
+
 class BacklogQuotaPolicy(StrEnum):
     """The action to take when a topic's backlog exceeds its quota."""
 
@@ -131,6 +149,7 @@ class Setting:
     maximum: int | None
     narrowest: Level
     doc: str
+    group: PolicyGroup
     local: bool = False
     """Whether geo-replication leaves this policy out when it copies policies to other clusters.
 
@@ -192,6 +211,7 @@ class Setting:
 
 
 def _setting(
+    group: PolicyGroup,
     default: PolicyValue,
     doc: str,
     *,
@@ -201,12 +221,13 @@ def _setting(
     local: bool = False,
 ) -> Any:
     line = {"doc": doc, "minimum": minimum, "maximum": maximum, "narrowest": narrowest}
-    return dataclasses.field(default=default, metadata={**line, "local": local})
+    return dataclasses.field(default=default, metadata={**line, "group": group, "local": local})
 
 
-def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
+def _limit(group: PolicyGroup, doc: str, narrowest: Level = Level.TOPIC) -> Any:
     """Declare a limit that is off by default. Both 0 and -1 mean no limit, as in Pulsar's tools."""
     return _setting(
+        group,
         UNLIMITED,
         f"{doc}; 0 or -1 means no limit.",
         minimum=UNLIMITED,
@@ -215,8 +236,8 @@ def _limit(doc: str, narrowest: Level = Level.TOPIC) -> Any:
     )
 
 
-def _period(doc: str) -> Any:
-    return _setting(1, doc, minimum=1, maximum=24 * 3_600)
+def _period(group: PolicyGroup, doc: str) -> Any:
+    return _setting(group, 1, doc, minimum=1, maximum=24 * 3_600)
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,6 +245,7 @@ class TopicPolicies:
     """The effective policies of a topic, validated on construction."""
 
     ensemble_size: int = _setting(
+        PolicyGroup.LEDGERS,
         3,
         "Bookies over which a ledger is striped; fewer if fewer are writable.",
         minimum=1,
@@ -231,9 +253,10 @@ class TopicPolicies:
         local=True,
     )
     write_quorum: int = _setting(
-        3, "Copies of every entry.", minimum=1, maximum=MAX_COPIES, local=True
+        PolicyGroup.LEDGERS, 3, "Copies of every entry.", minimum=1, maximum=MAX_COPIES, local=True
     )
     ack_quorum: int = _setting(
+        PolicyGroup.LEDGERS,
         2,
         "Copies that must be durable before a publish is acknowledged; never lowered"
         " automatically.",
@@ -242,6 +265,7 @@ class TopicPolicies:
         local=True,
     )
     retention_minutes: int = _setting(
+        PolicyGroup.RETENTION,
         0,
         "How long messages are kept after every subscription has acknowledged them; -1 means"
         " forever. If it is not set at any level, only `retention_bytes` applies.",
@@ -249,6 +273,7 @@ class TopicPolicies:
         maximum=INT64_MAX // 60_000,
     )
     retention_bytes: int = _setting(
+        PolicyGroup.RETENTION,
         UNLIMITED,
         "Size of the newest acknowledged messages that are kept; older ledgers are deleted. -1"
         " means no limit.",
@@ -256,6 +281,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     max_message_size_bytes: int = _setting(
+        PolicyGroup.TOPICS,
         5 * MIB,
         "Maximum size of a batch as transmitted, and of a message before compression. At most"
         " 8 MiB apply until ten minutes after the last broker of release 0.3 has stopped. From then"
@@ -264,6 +290,7 @@ class TopicPolicies:
         maximum=MAX_MESSAGE_SIZE_BYTES,
     )
     max_ledger_bytes: int = _setting(
+        PolicyGroup.LEDGERS,
         256 * MIB,
         "Size at which a ledger is closed and the next one created; space is freed by"
         " whole ledgers.",
@@ -271,24 +298,28 @@ class TopicPolicies:
         maximum=1024 * 1024 * MIB,
     )
     max_ledger_entries: int = _setting(
+        PolicyGroup.LEDGERS,
         1_000_000,
         "Number of entries at which a ledger is closed and the next one created.",
         minimum=1,
         maximum=1_000_000_000,
     )
     max_ledger_age_ms: int = _setting(
+        PolicyGroup.LEDGERS,
         4 * 3_600_000,
         "Age in milliseconds at which a ledger is closed and the next one created.",
         minimum=1_000,
         maximum=366 * 24 * 3_600_000,
     )
     roll_consumed_bytes: int = _setting(
+        PolicyGroup.LEDGERS,
         64 * MIB,
         "An open ledger with this many consumed bytes is closed, so that their space can be freed.",
         minimum=64 * KIB,
         maximum=1024 * 1024 * MIB,
     )
     roll_consumed_idle_ms: int = _setting(
+        PolicyGroup.LEDGERS,
         20_000,
         "An open ledger whose messages are all consumed is closed after this many"
         " milliseconds without new messages, so that its space can be freed; below 1 MiB, after"
@@ -297,6 +328,7 @@ class TopicPolicies:
         maximum=366 * 24 * 3_600_000,
     )
     offload_threshold_bytes: int = _setting(
+        PolicyGroup.OFFLOAD,
         UNLIMITED,
         "Size of the newest messages that stay only on the bookies; older closed ledgers are"
         " offloaded to the object store. -1 means no such rule.",
@@ -304,6 +336,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     offload_threshold_ms: int = _setting(
+        PolicyGroup.OFFLOAD,
         UNLIMITED,
         "A ledger is offloaded to the object store when its newest message is this many"
         " milliseconds old. -1 means no such rule.",
@@ -311,6 +344,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     offload_deletion_lag_ms: int = _setting(
+        PolicyGroup.OFFLOAD,
         4 * 3_600_000,
         "Milliseconds for which the bookies keep a ledger after it was offloaded; -1 means as long"
         " as the topic keeps it.",
@@ -318,6 +352,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     compaction_threshold_bytes: int = _setting(
+        PolicyGroup.COMPACTION,
         0,
         "A topic is compacted when it has this many uncompacted bytes, which retention does not"
         " delete; 0 means only on request.",
@@ -325,6 +360,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     compaction_dirty_percent: int = _setting(
+        PolicyGroup.COMPACTION,
         0,
         "A topic is compacted when this percentage of its bytes is uncompacted, and these have"
         " reached `max_ledger_bytes` or `max_ledger_age_ms`; 0 means no such rule.",
@@ -332,6 +368,7 @@ class TopicPolicies:
         maximum=100,
     )
     compaction_max_lag_ms: int = _setting(
+        PolicyGroup.COMPACTION,
         0,
         "A topic is compacted when its oldest uncompacted message is this many milliseconds old,"
         " and what compaction removes is then gone for every consumer; 0 means no limit.",
@@ -339,17 +376,20 @@ class TopicPolicies:
         maximum=MAX_LAG_MS,
     )
     compaction_min_lag_ms: int = _setting(
+        PolicyGroup.COMPACTION,
         0,
         "Milliseconds for which a new message is left out of every compaction.",
         minimum=0,
         maximum=MAX_LAG_MS,
     )
     retention_deletes_compacted: bool = _setting(
+        PolicyGroup.COMPACTION,
         False,
         "Whether `retention_minutes` and `retention_bytes` also delete the latest values of a"
         " compacted topic, like Kafka's `compact,delete`. Without a retention, it has no effect.",
     )
     tombstone_retention_ms: int = _setting(
+        PolicyGroup.COMPACTION,
         24 * 3_600_000,
         "Milliseconds for which a tombstone is kept after its first compaction, for readers that"
         " are behind.",
@@ -357,6 +397,7 @@ class TopicPolicies:
         maximum=INT64_MAX // 2,
     )
     message_ttl_ms: int = _setting(
+        PolicyGroup.RETENTION,
         0,
         "Milliseconds after which a message that a subscription has not received counts as"
         " acknowledged; 0 means never.",
@@ -364,15 +405,19 @@ class TopicPolicies:
         maximum=INT64_MAX // 2,
     )
     dead_letter_expired: bool = _setting(
-        False, "Whether expired messages go to the subscription's dead-letter topic."
+        PolicyGroup.RETENTION,
+        False,
+        "Whether expired messages go to the subscription's dead-letter topic.",
     )
     expiry_suspended: bool = _setting(
+        PolicyGroup.RETENTION,
         False,
         "Whether retention, time to live, evicting backlog quotas and the expiry of queues, groups"
         " and MQTT sessions are suspended, such as after a restore.",
         local=True,
     )
     backlog_quota_bytes: int = _setting(
+        PolicyGroup.BACKLOG,
         UNLIMITED,
         "Maximum size of the backlog, from the position of the slowest subscription"
         " to the end of the topic; -1 means no limit.",
@@ -380,20 +425,26 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     backlog_quota_age_ms: int = _setting(
+        PolicyGroup.BACKLOG,
         UNLIMITED,
         "Maximum age of the oldest unconsumed message, in milliseconds; -1 means no limit.",
         minimum=UNLIMITED,
         maximum=INT64_MAX // 2,
     )
     backlog_quota_policy: BacklogQuotaPolicy = _setting(  # noqa: RUF009
+        PolicyGroup.BACKLOG,
         BacklogQuotaPolicy.PRODUCER_HOLD,
         "What happens above a backlog quota: producers wait,"
         " their messages are refused, or the oldest messages are dropped unconsumed.",
     )
     auto_create_topics: bool = _setting(
-        True, "Whether topics are created on first use.", narrowest=Level.NAMESPACE
+        PolicyGroup.TOPICS,
+        True,
+        "Whether topics are created on first use.",
+        narrowest=Level.NAMESPACE,
     )
     auto_create_partitions: int = _setting(
+        PolicyGroup.TOPICS,
         0,
         "Partitions of a topic that is created on first use; 0 means not partitioned.",
         minimum=0,
@@ -401,6 +452,7 @@ class TopicPolicies:
         narrowest=Level.NAMESPACE,
     )
     max_unacked_messages_per_consumer: int = _setting(
+        PolicyGroup.DELIVERY,
         50_000,
         "Unacknowledged messages above which a consumer gets no more; 0 or -1 means no limit. A"
         " queue's default is 500,000.",
@@ -408,6 +460,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     max_unacked_messages_per_subscription: int = _setting(
+        PolicyGroup.DELIVERY,
         200_000,
         "Unacknowledged messages of all consumers together above which a subscription"
         " delivers no new ones; 0 or -1 means no limit. A queue's default is 500,000.",
@@ -415,6 +468,7 @@ class TopicPolicies:
         maximum=INT64_MAX,
     )
     consumer_return_ms: int = _setting(
+        PolicyGroup.DELIVERY,
         10_000,
         "Milliseconds for which a consumer that lost its connection keeps its messages before"
         " they go to other consumers.",
@@ -422,6 +476,7 @@ class TopicPolicies:
         maximum=3_600_000,
     )
     primary_brokers: str = _setting(
+        PolicyGroup.PLACEMENT,
         "",
         "Ids of the brokers that serve the namespace, as comma-separated patterns: `gold-*`, or"
         " `!gold-*` for all others; empty means all.",
@@ -429,6 +484,7 @@ class TopicPolicies:
         local=True,
     )
     secondary_brokers: str = _setting(
+        PolicyGroup.PLACEMENT,
         "",
         "The brokers that serve the namespace while no primary one can; if none of these can"
         " either, any broker does.",
@@ -436,119 +492,158 @@ class TopicPolicies:
         local=True,
     )
     anti_affinity_group: str = _setting(
+        PolicyGroup.PLACEMENT,
         "",
         "Namespaces of a tenant with the same group are served by different brokers, if there are"
         " enough brokers.",
         narrowest=Level.NAMESPACE,
     )
     global_order: bool = _setting(
+        PolicyGroup.TOPICS,
         False,
         "Whether all messages of the topic are totally ordered. Such a topic cannot be"
         " partitioned, regardless of `auto_create_partitions`.",
     )
     deduplication: bool = _setting(
+        PolicyGroup.TOPICS,
         True,
         "Whether a batch that is sent again is recognised and stored only once. Only if this is"
         " set do Pulsar's producers also have new messages dropped that repeat a sequence id.",
     )
     schema_compatibility: SchemaCompatibility = _setting(  # noqa: RUF009
+        PolicyGroup.SCHEMAS,
         SchemaCompatibility.FULL,
         "Whether a new schema must read the messages of the latest one (backward), be readable by"
         " it (forward), or both (full); transitive means all earlier versions.",
     )
     schema_auto_update: bool = _setting(
-        True, "Whether producers may add schema versions, or only administrators."
+        PolicyGroup.SCHEMAS,
+        True,
+        "Whether producers may add schema versions, or only administrators.",
     )
     schema_validation_enforced: bool = _setting(
-        False, "Whether a topic that has a schema refuses producers without one."
+        PolicyGroup.SCHEMAS,
+        False,
+        "Whether a topic that has a schema refuses producers without one.",
     )
     publish_rate_messages: int = _limit(
-        "Messages per second that a topic or partition accepts from all its producers"
+        PolicyGroup.RATES,
+        "Messages per second that a topic or partition accepts from all its producers",
     )
     publish_rate_bytes: int = _limit(
-        "Bytes per second that a topic or partition accepts from all its producers"
+        PolicyGroup.RATES,
+        "Bytes per second that a topic or partition accepts from all its producers",
     )
     dispatch_rate_messages: int = _limit(
-        "Messages per period that a topic or partition delivers to all consumers and readers"
+        PolicyGroup.RATES,
+        "Messages per period that a topic or partition delivers to all consumers and readers",
     )
     dispatch_rate_bytes: int = _limit(
-        "Bytes per period that a topic or partition delivers to all consumers and readers"
+        PolicyGroup.RATES,
+        "Bytes per period that a topic or partition delivers to all consumers and readers",
     )
-    dispatch_rate_period_s: int = _period("The period of the two dispatch rates, in seconds.")
+    dispatch_rate_period_s: int = _period(
+        PolicyGroup.RATES, "The period of the two dispatch rates, in seconds."
+    )
     subscription_dispatch_rate_messages: int = _limit(
-        "Messages per period that each subscription or reader gets from a topic or partition"
+        PolicyGroup.RATES,
+        "Messages per period that each subscription or reader gets from a topic or partition",
     )
     subscription_dispatch_rate_bytes: int = _limit(
-        "Bytes per period that each subscription or reader gets from a topic or partition"
+        PolicyGroup.RATES,
+        "Bytes per period that each subscription or reader gets from a topic or partition",
     )
     subscription_dispatch_rate_period_s: int = _period(
-        "The period of the two subscription dispatch rates, in seconds."
+        PolicyGroup.RATES, "The period of the two subscription dispatch rates, in seconds."
     )
     subscribe_rate: int = _limit(
-        "Times per period that one consumer may connect to a topic or partition"
+        PolicyGroup.RATES, "Times per period that one consumer may connect to a topic or partition"
     )
-    subscribe_rate_period_s: int = _period("The period of `subscribe_rate`, in seconds.")
-    max_producers_per_topic: int = _limit("Maximum number of producers of a topic or partition")
+    subscribe_rate_period_s: int = _period(
+        PolicyGroup.RATES, "The period of `subscribe_rate`, in seconds."
+    )
+    max_producers_per_topic: int = _limit(
+        PolicyGroup.LIMITS, "Maximum number of producers of a topic or partition"
+    )
     max_consumers_per_topic: int = _limit(
-        "Maximum number of consumers and readers of a topic or partition"
+        PolicyGroup.LIMITS, "Maximum number of consumers and readers of a topic or partition"
     )
-    max_consumers_per_subscription: int = _limit("Maximum number of consumers of a subscription")
-    max_subscriptions_per_topic: int = _limit("Maximum number of subscriptions of a topic")
+    max_consumers_per_subscription: int = _limit(
+        PolicyGroup.LIMITS, "Maximum number of consumers of a subscription"
+    )
+    max_subscriptions_per_topic: int = _limit(
+        PolicyGroup.LIMITS, "Maximum number of subscriptions of a topic"
+    )
     max_topics_per_namespace: int = _limit(
-        "Maximum number of topics in a namespace, counting each partition", Level.NAMESPACE
+        PolicyGroup.LIMITS,
+        "Maximum number of topics in a namespace, counting each partition",
+        Level.NAMESPACE,
     )
     replication_clusters: str = _setting(
+        PolicyGroup.REPLICATION,
         "",
         "The clusters that get the topic's messages, separated by commas. Naming only this"
         " cluster stops sending. A cluster that is not named still sends its messages, but"
         " changes no subscription or policy of the others.",
     )
     replication_topology: ReplicationTopology = _setting(  # noqa: RUF009
+        PolicyGroup.REPLICATION,
         ReplicationTopology.MESH,
         "In a mesh each cluster sends its own messages to all others; in"
         " a ring it passes all messages to the next one in `replication_clusters`.",
     )
     replication_start: ReplicationStart = _setting(  # noqa: RUF009
+        PolicyGroup.REPLICATION,
         ReplicationStart.EARLIEST,
         "Whether a cluster that is added gets the stored messages too, or only new ones.",
     )
     replication_rate_messages: int = _limit(
-        "Messages per second that a topic or partition sends to each other cluster"
+        PolicyGroup.REPLICATION,
+        "Messages per second that a topic or partition sends to each other cluster",
     )
     replication_rate_bytes: int = _limit(
-        "Bytes per second that a topic or partition sends to each other cluster"
+        PolicyGroup.REPLICATION,
+        "Bytes per second that a topic or partition sends to each other cluster",
     )
     replicate_subscriptions: bool = _setting(
+        PolicyGroup.REPLICATION,
         False,
         "Whether all durable subscriptions and consumer groups are replicated, or only the"
         " subscriptions whose consumers ask for it.",
     )
     active_cluster: str = _setting(
+        PolicyGroup.REPLICATION,
         "",
         "The only one of `replication_clusters` that accepts producers; empty means all. A"
         " failover changes it.",
         narrowest=Level.NAMESPACE,
     )
     failover_pending: bool = _setting(
+        PolicyGroup.REPLICATION,
         False,
         "Set during a planned failover: `active_cluster` does not accept producers yet.",
         narrowest=Level.NAMESPACE,
     )
     priority_dispatch: bool = _setting(
-        False, "Whether shared subscriptions deliver the messages of a higher `priority` first."
+        PolicyGroup.DELIVERY,
+        False,
+        "Whether shared subscriptions deliver the messages of a higher `priority` first.",
     )
     mqtt_joins_amq_topic: bool = _setting(
+        PolicyGroup.PROTOCOLS,
         False,
         "Whether the MQTT clients of the topic `mqtt` and the exchange `amq.topic` get each other's"
         " messages, as with RabbitMQ's MQTT plug-in.",
         narrowest=Level.NAMESPACE,
     )
     kafka_delay_headers: bool = _setting(
+        PolicyGroup.PROTOCOLS,
         False,
         "Whether the headers `magnetar.deliver_at_ms` and `magnetar.delay_ms` delay the records of"
         " Kafka's producers.",
     )
     kafka_replication_factor: int = _setting(
+        PolicyGroup.PROTOCOLS,
         0,
         "The replication factor that Kafka's clients see; 0 means `write_quorum`. Their tools set"
         " it, and raise `write_quorum` to match.",
@@ -556,17 +651,20 @@ class TopicPolicies:
         maximum=MAX_COPIES,
     )
     kafka_configs: str = _setting(
+        PolicyGroup.PROTOCOLS,
         "",
         "The topic configs that Kafka's clients have set, as a JSON object. Change them with"
         " Kafka's tools, which also set the matching policies.",
     )
     rocketmq_group_order: str = _setting(
+        PolicyGroup.PROTOCOLS,
         "",
         "The order of RocketMQ's consumer groups, such as `archive:none,pay-*:fifo`. Other groups"
         " have `key`: one message per key at a time.",
         narrowest=Level.NAMESPACE,
     )
     rocketmq_group_start: str = _setting(
+        PolicyGroup.PROTOCOLS,
         "",
         "Where RocketMQ's consumer groups start in a topic that is new to them, such as"
         " `audit:2026-01-31T09:30Z,*:latest`. Other groups start at `earliest`.",
