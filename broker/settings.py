@@ -1208,6 +1208,8 @@ class BrokerSettings:
     """The address that lookups return to the clients of each named listener."""
     published_addresses: Path | None = field(default=None, kw_only=True)
     """A folder with a file per protocol, which has the address of a proxy for the console."""
+    metadata_url: str = ""
+    """The metadata store that the console names. It is empty if that runs in this process."""
     machine: str = ""
     """The boot id of the machine that runs the broker.
 

@@ -1,4 +1,4 @@
-"""Renew the README's picture: run the playground, and take a screenshot of the console's overview.
+"""Renew the pictures of the README and the manual: run the playground, and take screenshots.
 
 This needs `chromedriver`.
 """
@@ -13,15 +13,23 @@ from asyncio.subprocess import PIPE
 from contextlib import suppress
 from pathlib import Path
 
+from demo.playground import ORDERS
 from server.local.commands import ROOT
 from tests.browser import chromium
 
-WIDTH = 1280
+WIDTH = 1366
 CHART_MINUTES = 5
-BOTTOM_OF_CHARTS = "return Math.ceil(charts.getBoundingClientRect().bottom) + 20"
+PICTURES = {
+    "console.png": (f"?minutes={CHART_MINUTES}", "#charts"),
+    "operating/storage.png": (f"storage?topic={ORDERS}", ".scroll"),
+}
+"""The page of each picture, and the last element that it shows."""
+MIN_HEIGHT = 800
+BOTTOM = "return Math.ceil(document.querySelector(arguments[0]).getBoundingClientRect().bottom)"
 
 
-async def picture_after(seconds: float) -> bytes:
+async def pictures_after(seconds: float) -> dict[str, bytes]:
+    pictures = {}
     playground = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "demo.playground", cwd=ROOT, stdout=PIPE
     )
@@ -31,10 +39,13 @@ async def picture_after(seconds: float) -> bytes:
         await asyncio.sleep(seconds)
         async with chromium() as browser:
             await browser.devtools("Emulation.setScrollbarsHidden", hidden=True)
-            await browser.look(WIDTH, 900, "light")
-            await browser.open(f"{console}/?minutes={CHART_MINUTES}")
-            await browser.look(WIDTH, await browser.run(BOTTOM_OF_CHARTS), "light")
-            return await browser.screenshot()
+            for name, (page, element) in PICTURES.items():
+                await browser.look(WIDTH, MIN_HEIGHT, "light")
+                await browser.open(f"{console}/{page}")
+                height = max(await browser.run(BOTTOM, element) + 20, MIN_HEIGHT)
+                await browser.look(WIDTH, height, "light")
+                pictures[name] = await browser.screenshot()
+        return pictures
     finally:
         with suppress(ProcessLookupError):
             playground.terminate()
@@ -43,7 +54,7 @@ async def picture_after(seconds: float) -> bytes:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--output", type=Path, default=ROOT / "docs" / "console.png")
+    parser.add_argument("--folder", type=Path, default=ROOT / "docs")
     parser.add_argument(
         "--seconds",
         type=float,
@@ -51,7 +62,10 @@ def main() -> None:
         help="how long the playground runs first; by default, until its start has left the charts",
     )
     arguments = parser.parse_args()
-    arguments.output.write_bytes(asyncio.run(picture_after(arguments.seconds)))
+    for name, picture in asyncio.run(pictures_after(arguments.seconds)).items():
+        path = arguments.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(picture)
 
 
 if __name__ == "__main__":

@@ -129,6 +129,7 @@ async def _running_broker(
             admin_listen=settings.admin_listen,
             listeners=settings.listeners,
             published_addresses=settings.published_addresses,
+            metadata_url=settings.metadata_url,
             machine=boot_id(),
             access=settings.security.access,
             tls_port=settings.security.tls_port,

@@ -2,31 +2,49 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from typing import Final, NamedTuple
 
+from broker.access.context import acting_as
+from broker.api.requests import SYSTEM
+from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.routing import Owner, Routing, Silent
 from broker.service.broker import Broker
 from broker.service.doctor.server_rules import OlderObjects, Servers
-from broker.service.monitoring.history import KEPT_MS, BrokerSample, sum_of_brokers
+from broker.service.monitoring.history import INTERVAL_MS, KEPT_MS, BrokerSample, sum_of_brokers
+from broker.service.monitoring.topic_history import OwnerHistory, SeriesKey
+from broker.service.monitoring.topic_samples import TopicSample, sum_of_owners
 from broker.service.monitoring.usage import TopicUsage, whole_topics
 from ledger.offload.generations import Generations
 from ledger.repair.roster import Roster
 from magnetar.admin.values import BookieInfo
-from magnetar.errors import LedgerNotFound
+from magnetar.errors import LedgerNotFound, MetadataError, NotFound
 from magnetar.ids import LedgerId
 from metadata.bookie_marks import marks_of
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.original import OriginalRepository
-from metadata.store import MetadataStore
+from metadata.partitioned_topics import (
+    AnyTopicRecord,
+    PartitionedTopicRecord,
+    PartitionedTopicRepository,
+)
+from metadata.store import MetadataStore, SessionState
 from metadata.unclaimed_ledgers import Claim, UnclaimedLedgers
 from tenants.members import bookie_info
 
 SAMPLING_MS: Final = 1_000
 """How long after its time a sample may still be missing at some broker."""
 BOOKIE_CENSUS_WAIT_S: Final = 2.0
+MIN_STEPS: Final = 10
+MAX_STEPS: Final = 120
+MAX_PARTITION_STEPS: Final = 20_000
+"""A history of many partitions has fewer steps, so that the product stays near this."""
 
 
 class ClusterUsage(NamedTuple):
@@ -41,6 +59,12 @@ class ClusterHistory(NamedTuple):
     latest: dict[str, BrokerSample]
     """The newest sample of each broker."""
     silent: Silent
+
+
+class TopicHistory(NamedTuple):
+    samples: list[TopicSample]
+    times_ms: range
+    silent_brokers: tuple[str, ...]
 
 
 class ClusterView:
@@ -88,6 +112,46 @@ class ClusterView:
             {name: one[max(one)] for name, one in self._histories.items()},
             silent,
         )
+
+    async def topic_history(
+        self, topics: Collection[str], key: SeriesKey, span_ms: int
+    ) -> TopicHistory:
+        """Return the sum of a series over topics that the principal is known to be allowed."""
+        records = await self._records_of(topics)
+        partitions = sum(
+            record.partitions if isinstance(record, PartitionedTopicRecord) else 1
+            for record in records.values()
+        )
+        steps = min(max(MAX_PARTITION_STEPS // max(partitions, 1), MIN_STEPS), MAX_STEPS)
+        step_ms = -(-span_ms // (steps * INTERVAL_MS)) * INTERVAL_MS
+        now_ms = self._broker.clock.wall_ms()
+        times_ms = range(now_ms - span_ms // step_ms * step_ms, now_ms + 1, step_ms)
+
+        async def fetch(broker: Owner, _name: str) -> list[OwnerHistory]:
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
+                return await broker.inspection.topic_history(topics, key, times_ms.start, step_ms)
+
+        with acting_as(SYSTEM):  # a permission on a group or queue does not name its topics
+            reports, silent = await self._routing.at_every_broker(fetch)
+        # The last step includes the owners' current figures, so that it agrees with the statistics.
+        histories = (history.until(now_ms) for history in chain(*reports))
+        samples = await sum_of_owners(histories, records, times_ms)
+        return TopicHistory(samples, times_ms, silent.brokers)
+
+    async def _records_of(self, topics: Collection[str]) -> dict[str, AnyTopicRecord]:
+        repository = PartitionedTopicRepository(self._store)
+        records = {}
+        with suppress(MetadataError, TimeoutError):  # the present owners' histories need none
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
+                for topic in topics:
+                    if topic.startswith("persistent:"):
+                        with suppress(NotFound):
+                            records[topic] = await repository.read(topic)
+        return records
+
+    @property
+    def is_metadata_connected(self) -> bool:
+        return self._store.state is SessionState.CONNECTED
 
     async def servers(self, census_wait_s: float) -> Servers:
         """Read the state of the servers. Raises MetadataError."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -14,6 +14,7 @@ from broker.service.administration.search.values import (
     SearchQuery,
 )
 from broker.service.monitoring.history import BrokerSample
+from broker.service.monitoring.topic_history import OwnerHistory, SeriesKey
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding, MessageTrace
@@ -94,3 +95,8 @@ class Inspection(Protocol):
 
     async def history(self, since_ms: int) -> list[BrokerSample]:
         """Return the broker's samples after a time."""
+
+    async def topic_history(
+        self, topics: Collection[str], key: SeriesKey, start_ms: int, step_ms: int
+    ) -> list[OwnerHistory]:
+        """Return what the broker has sampled of these topics. It checks no permission on them."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Collection, Iterable
 from dataclasses import replace
 from typing import Final, Protocol, TypeVar
 
@@ -42,6 +42,7 @@ from broker.service.doctor.server_rules import of_event_loop
 from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
+from broker.service.monitoring.topic_history import OwnerHistory, SeriesKey
 from broker.service.monitoring.usage import base_name, usage_of_listed, usage_of_loaded
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from broker.topic.retention.offload_report import read_error
@@ -103,6 +104,11 @@ class LocalInspection:
 
     async def history(self, since_ms: int) -> list[BrokerSample]:
         return self._broker.history.since(since_ms)
+
+    async def topic_history(
+        self, topics: Collection[str], key: SeriesKey, start_ms: int, step_ms: int
+    ) -> list[OwnerHistory]:
+        return await self._broker.history.topics.read(topics, key, start_ms, step_ms)
 
     async def usage(self, prefix: str, *, with_queues: bool = True) -> UsageReport:
         broker, now_s = self._broker, self._clock.monotonic_s()

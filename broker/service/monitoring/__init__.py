@@ -7,6 +7,8 @@ Nothing here loads a topic. Only `tenant_usage` writes to the metadata.
 - `usage`: one row of figures for each topic
 - `tenant_usage`: the usage of tenants with limits, and each broker's share of their rates
 - `history`: the broker's rates, latency, backlog and storage over the last hour
+- `topic_history`: the same hour for each topic, subscription and group
+- `topic_samples`: adds up these histories over partitions and brokers
 - `departures`: the brokers that have disappeared
 - `ledger_census`: counts the ledgers that lack copies, and those on each bookie
 """

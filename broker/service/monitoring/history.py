@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from broker.access.connections import ConnectionRegister
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.service.monitoring.inventory import TopicInventory
+from broker.service.monitoring.topic_history import TopicHistories
 from broker.topic.meters import Meters
 from magnetar.runtime.clock import Clock
 from serverlib.histogram import SECONDS
@@ -47,6 +48,7 @@ class BrokerHistory:
         self._inventory = inventory
         self._clock = clock
         self._samples: deque[BrokerSample] = deque(maxlen=KEPT_MS // INTERVAL_MS)
+        self.topics = TopicHistories(registry, clock, KEPT_MS)
         self._counts: dict[Meters, tuple[int, ...]] = {}
         self._sampled_s = clock.monotonic_s()
 
@@ -79,6 +81,7 @@ class BrokerHistory:
             BrokerSample(time_ms, *rates, backlog, size_bytes, len(topics), tuple(latencies))
         )
         await self._connections.measure_rates(elapsed_s)
+        await self.topics.sample()
 
     def _counted(self, in_use: set[Meters]) -> tuple[int, ...]:
         """Return the growth of the counters since the last sample, also of unloaded topics."""

@@ -125,6 +125,11 @@ class TopicInventory:
     def topics(self) -> list[InventoryTopic]:
         return list(self._known.values())
 
+    def namespaces(self) -> list[str]:
+        """Return the sorted names of all namespaces of the cluster."""
+        tenants = self._root.children.values()
+        return sorted(node.name for tenant in tenants for node in tenant.children.values())
+
     def unloaded(self) -> Iterator[tuple[str, UnloadedState]]:
         """Yield the name and state of each unloaded topic or partition."""
         return ((one.name, one.unloaded) for one in self._known.values() if one.unloaded)

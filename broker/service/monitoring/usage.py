@@ -81,14 +81,21 @@ def usage_of_loaded(
         feature_backlog_messages=sum(one.messages for one in of_features),
         dead_letters=0 if redrive is None else redrive.backlog_messages,
         subscriptions=len(subscriptions),
-        consumers=sum(len(one.consumers) for one in subscriptions.values())
-        + sum(one.consumers for one in topic.features),
+        consumers=_consumers_of(topic),
         scheduled_messages=topic.schedule.count,
         incoming_per_second=topic.publishing.traffic.rates(now_s, WINDOW_S)[0],
         outgoing_per_second=sum(one.rates(now_s, WINDOW_S)[0] for one in traffic),
         replication=topic.replication.peers() if topic.policies.replication_clusters else (),
         queue=_loaded_queue(topic, owner, now_s) if with_queue else None,
     )
+
+
+def _consumers_of(topic: Topic) -> int:
+    """Count the consumers. As in RabbitMQ, a client that polls a queue with `basic.get` is none."""
+    count = sum(len(subscription.consumers) for subscription in topic.state.subscriptions.values())
+    if (queues := topic.features.get(Queues)) is not None and (queue := queues.own) is not None:
+        count += queue.consumers - len(queue.subscription.consumers)
+    return count + sum(feature.consumers for feature in topic.features)
 
 
 def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:

@@ -176,6 +176,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "ListQueues": Method("exchanges.list", Effect.READ, Audit.NO, Lists.SHORT),
     "ListQueueSummaries": Method("queues.list", Effect.READ, Audit.NO, Lists.SHORT),
     "ListQueueFigures": Method("topics.operate", Effect.READ, Audit.NO, Lists.SHORT),
+    "GetTopicHistory": Method("topics.operate", Effect.READ, Audit.NO, Lists.LONG),
     "ListUnroutable": Method("queues.list", Effect.READ, Audit.NO, Lists.SHORT),
     "GetQueue": Method("queues.get", Effect.READ, Audit.NO, Lists.SHORT),
     "CreateQueue": Method("queues.declare", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),

@@ -10824,6 +10824,110 @@ class ListQueueFiguresRequest(_message.Message):
 Global___ListQueueFiguresRequest: _TypeAlias = ListQueueFiguresRequest  # noqa: Y015
 
 @_typing.final
+class TopicHistoryRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPICS_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    START_MS_FIELD_NUMBER: _builtins.int
+    STEP_MS_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """"subscription", "group", or empty for the topics themselves."""
+    name: _builtins.str
+    start_ms: _builtins.int
+    step_ms: _builtins.int
+    forwarded: _builtins.bool
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Full names. Their partitions are included."""
+
+    def __init__(
+        self,
+        *,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        kind: _builtins.str = ...,
+        name: _builtins.str = ...,
+        start_ms: _builtins.int = ...,
+        step_ms: _builtins.int = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "kind", b"kind", "name", b"name", "start_ms", b"start_ms", "step_ms", b"step_ms", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicHistoryRequest: _TypeAlias = TopicHistoryRequest  # noqa: Y015
+
+@_typing.final
+class TopicHistoryReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Owner(_message.Message):
+        """The samples from one load of a topic or partition."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        TOPIC_FIELD_NUMBER: _builtins.int
+        CREATED_MS_FIELD_NUMBER: _builtins.int
+        EPOCH_FIELD_NUMBER: _builtins.int
+        START_MS_FIELD_NUMBER: _builtins.int
+        IS_LOADED_FIELD_NUMBER: _builtins.int
+        SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
+        POINTS_FIELD_NUMBER: _builtins.int
+        topic: _builtins.str
+        created_ms: _builtins.int
+        epoch: _builtins.int
+        start_ms: _builtins.int
+        is_loaded: _builtins.bool
+        subscribed_ms: _builtins.int
+        @_builtins.property
+        def points(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Five numbers for each point: the time, the totals of published and of consumed messages,
+            the backlog, and a topic's bytes or a subscription's unacknowledged messages.
+            """
+
+        def __init__(
+            self,
+            *,
+            topic: _builtins.str = ...,
+            created_ms: _builtins.int = ...,
+            epoch: _builtins.int = ...,
+            start_ms: _builtins.int = ...,
+            is_loaded: _builtins.bool = ...,
+            subscribed_ms: _builtins.int = ...,
+            points: _abc.Iterable[_builtins.int] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "epoch", b"epoch", "is_loaded", b"is_loaded", "points", b"points", "start_ms", b"start_ms", "subscribed_ms", b"subscribed_ms", "topic", b"topic"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    OWNERS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def owners(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicHistoryReply.Owner]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        owners: _abc.Iterable[Global___TopicHistoryReply.Owner] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "owners", b"owners"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicHistoryReply: _TypeAlias = TopicHistoryReply  # noqa: Y015
+
+@_typing.final
 class QueueFiguresReply(_message.Message):
     """The lists have one value per topic."""
 

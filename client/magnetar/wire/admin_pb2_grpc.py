@@ -619,6 +619,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.FromString,
                 _registered_method=True)
+        self.GetTopicHistory = channel.unary_unary(
+                '/magnetar.v1.Admin/GetTopicHistory',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicHistoryRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicHistoryReply.FromString,
+                _registered_method=True)
         self.ListUnroutable = channel.unary_unary(
                 '/magnetar.v1.Admin/ListUnroutable',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListUnroutableRequest.SerializeToString,
@@ -1642,6 +1647,13 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def GetTopicHistory(self, request, context):
+        """Between brokers: what one has sampled of some topics, for the charts of the console.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListUnroutable(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -2570,6 +2582,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListQueueFigures,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.SerializeToString,
+            ),
+            'GetTopicHistory': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetTopicHistory,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicHistoryRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TopicHistoryReply.SerializeToString,
             ),
             'ListUnroutable': grpc.unary_unary_rpc_method_handler(
                     servicer.ListUnroutable,
@@ -5996,6 +6013,33 @@ class Admin(object):
             '/magnetar.v1.Admin/ListQueueFigures',
             magnetar_dot_wire_dot_admin__pb2.ListQueueFiguresRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.QueueFiguresReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetTopicHistory(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetTopicHistory',
+            magnetar_dot_wire_dot_admin__pb2.TopicHistoryRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TopicHistoryReply.FromString,
             options,
             channel_credentials,
             insecure,

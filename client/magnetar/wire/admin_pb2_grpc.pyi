@@ -205,6 +205,8 @@ class AdminStub:
     """The queues of many namespaces, with their figures. It loads no topic."""
     ListQueueFigures: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListQueueFiguresRequest, _admin_pb2.QueueFiguresReply]
     """Between brokers: the figures of the receiver's queues."""
+    GetTopicHistory: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicHistoryRequest, _admin_pb2.TopicHistoryReply]
+    """Between brokers: what one has sampled of some topics, for the charts of the console."""
     ListUnroutable: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnroutableRequest, _admin_pb2.UnroutableReply]
     GetQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]
     CreateQueue: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]
@@ -456,6 +458,8 @@ class AdminAsyncStub(AdminStub):
     """The queues of many namespaces, with their figures. It loads no topic."""
     ListQueueFigures: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListQueueFiguresRequest, _admin_pb2.QueueFiguresReply]  # type: ignore[assignment]
     """Between brokers: the figures of the receiver's queues."""
+    GetTopicHistory: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicHistoryRequest, _admin_pb2.TopicHistoryReply]  # type: ignore[assignment]
+    """Between brokers: what one has sampled of some topics, for the charts of the console."""
     ListUnroutable: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnroutableRequest, _admin_pb2.UnroutableReply]  # type: ignore[assignment]
     GetQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.QueueRequest, _admin_pb2.QueueReply]  # type: ignore[assignment]
     CreateQueue: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateQueueRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
@@ -1406,6 +1410,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.QueueFiguresReply, _abc.Awaitable[_admin_pb2.QueueFiguresReply]]:
         """Between brokers: the figures of the receiver's queues."""
+
+    @_abc_1.abstractmethod
+    def GetTopicHistory(
+        self,
+        request: _admin_pb2.TopicHistoryRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TopicHistoryReply, _abc.Awaitable[_admin_pb2.TopicHistoryReply]]:
+        """Between brokers: what one has sampled of some topics, for the charts of the console."""
 
     @_abc_1.abstractmethod
     def ListUnroutable(

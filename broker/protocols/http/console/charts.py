@@ -1,10 +1,11 @@
-"""Computes the SVG paths of the overview's charts and of the picture of a topic's ledgers."""
+"""Computes the SVG paths of the charts and of the picture of a topic's ledgers."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from broker.protocols.http.console import formats
 from broker.service.monitoring.history import INTERVAL_MS, BrokerSample
@@ -17,8 +18,16 @@ WIDTH: Final = 600
 HEIGHT: Final = 100
 STRIPES: Final = 12
 """The number of entries that the picture of a fragment shows."""
+MINUTES: Final = (5, 15, 60)
+"""The time ranges that a page offers."""
 
-Measure = Callable[[BrokerSample], float]
+
+class _Timed(Protocol):
+    @property
+    def time_ms(self) -> int: ...
+
+
+Sample = TypeVar("Sample", bound=_Timed)
 
 
 class Line(NamedTuple):
@@ -32,43 +41,80 @@ class Chart(NamedTuple):
     top: str
     """The value at the upper edge. The lower edge is 0."""
     lines: tuple[Line, ...]
+    period: str = ""
+    """The time that each value covers, if it is not that of a moment."""
 
 
-def charts_of(samples: Sequence[BrokerSample], start_ms: int, end_ms: int) -> list[Chart]:
-    shown = [one for one in samples if one.time_ms >= start_ms]
-    quantiles = {one.time_ms: quantiles_ms(one.publish_latencies) for one in shown}
+@dataclass(frozen=True)
+class Plot(Generic[Sample]):
+    """Samples on a time axis, from which several charts are drawn."""
 
-    def chart(title: str, text: Callable[[float], str], unit: int, **measures: Measure) -> Chart:
-        values = {label: [measure(one) for one in shown] for label, measure in measures.items()}
-        known = [one for each in values.values() for one in each if not math.isnan(one)]
+    samples: Sequence[Sample]
+    start_ms: int
+    end_ms: int
+    step_ms: int
+
+    def chart(
+        self,
+        title: str,
+        measures: Mapping[str, Callable[[Sample], float]],
+        text: Callable[[float], str] = formats.number,
+        unit: int = 1000,
+    ) -> Chart:
+        columns = {label: [*map(measure, self.samples)] for label, measure in measures.items()}
+        known = [value for column in columns.values() for value in column if not math.isnan(value)]
         top = _round_up(max(known, default=0), unit)
         lines = tuple(
             Line(
-                label,
-                text(each[-1]) if each and not math.isnan(each[-1]) else "–",
-                _path(shown, [one / top for one in each], start_ms, end_ms),
+                label=label,
+                latest=text(column[-1]) if column and not math.isnan(column[-1]) else "–",
+                path=self._path([value / top for value in column]),
             )
-            for label, each in values.items()
+            for label, column in columns.items()
         )
         return Chart(title, text(top), lines)
 
+    def rates(self, measures: Mapping[str, Callable[[Sample], float]]) -> Chart:
+        chart = self.chart("Messages per second", measures)
+        return chart._replace(period=f"averages over {self.step_ms / 1000:g} s")
+
+    def _path(self, heights: Sequence[float]) -> str:
+        """Connect the points, and leave a gap where a sample or its value is missing."""
+        parts = []
+        last_ms = -math.inf
+        for sample, height in zip(self.samples, heights, strict=True):
+            if not math.isnan(height):
+                x = (sample.time_ms - self.start_ms) / (self.end_ms - self.start_ms) * WIDTH
+                point = f"{x:.1f} {HEIGHT * (1 - height):.1f}"
+                is_connected = sample.time_ms - last_ms <= 2 * self.step_ms
+                parts.append(f"L{point}" if is_connected else f"M{point}h0")
+                last_ms = sample.time_ms
+        return "".join(parts)
+
+
+def charts_of(samples: Sequence[BrokerSample], start_ms: int, end_ms: int) -> list[Chart]:
+    shown = [sample for sample in samples if sample.time_ms >= start_ms]
+    quantiles = {sample.time_ms: quantiles_ms(sample.publish_latencies) for sample in shown}
+    plot = Plot(shown, start_ms, end_ms, INTERVAL_MS)
     return [
-        chart(
-            "Messages per second",
-            formats.number,
-            1000,
-            published=lambda one: one.incoming_per_second,
-            delivered=lambda one: one.outgoing_per_second,
+        plot.rates(
+            {
+                "published": lambda sample: sample.incoming_per_second,
+                "delivered": lambda sample: sample.outgoing_per_second,
+            }
         ),
-        chart(
+        plot.chart(
             "Publish latency",
+            {
+                "p50": lambda sample: quantiles[sample.time_ms]["0.5"],
+                "p99": lambda sample: quantiles[sample.time_ms]["0.99"],
+            },
             lambda value: f"{formats.number(value)} ms",
-            1000,
-            p50=lambda one: quantiles[one.time_ms]["0.5"],
-            p99=lambda one: quantiles[one.time_ms]["0.99"],
+        )._replace(period=f"percentiles over {INTERVAL_MS / 1000:g} s"),
+        plot.chart("Backlog", {"messages": lambda sample: sample.backlog_messages}),
+        plot.chart(
+            "Storage", {"stored": lambda sample: sample.storage_bytes}, formats.size, unit=1024
         ),
-        chart("Backlog", formats.number, 1000, messages=lambda one: one.backlog_messages),
-        chart("Storage", formats.size, 1024, stored=lambda one: one.storage_bytes),
     ]
 
 
@@ -77,22 +123,6 @@ def _round_up(value: float, unit: int) -> float:
     scale = unit ** max(int(math.log(max(value, 1), unit)), 0)
     steps = (digit * power for power in (1, 10, 100, 1000) for digit in (1, 2, 5))
     return float(next(step * scale for step in steps if step * scale >= value * 1.05))
-
-
-def _path(
-    samples: Sequence[BrokerSample], heights: Sequence[float], start_ms: int, end_ms: int
-) -> str:
-    """Connect the points, and leave a gap where a sample or its value is missing."""
-    parts, last_ms = [], -math.inf
-    for sample, height in zip(samples, heights, strict=True):
-        if not math.isnan(height):
-            x = (sample.time_ms - start_ms) / (end_ms - start_ms) * WIDTH
-            point = f"{x:.1f} {HEIGHT * (1 - height):.1f}"
-            parts.append(
-                f"L{point}" if sample.time_ms - last_ms <= 2 * INTERVAL_MS else f"M{point}h0"
-            )
-            last_ms = sample.time_ms
-    return "".join(parts)
 
 
 def stripes_of(ledger: LedgerMetadata, fragment: Fragment, entries: int) -> dict[str, str]:

@@ -15,6 +15,7 @@ from markupsafe import Markup, escape
 
 from broker.access.rules import Resource
 from broker.protocols.http.console import formats
+from broker.protocols.http.console.charts import MINUTES
 from broker.protocols.http.console.page import Values, hidden_field, url
 from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
 from broker.service.doctor.findings import counted, duration, short_name
@@ -25,6 +26,8 @@ from magnetar.escapes import escaped, escaped_text
 
 MAX_VALUE_CHARACTERS: Final = 120
 MAX_TEXT_CHARACTERS: Final = 2_000
+_CODE: Final = re.compile(r"""`(magnetar (?:'[^']*'|"'"|[^`])++|[^`]+)`""")
+"""Text between backquotes. A quoted name in a command may contain further ones."""
 _DEFAULTS: Final[Values] = {
     "page": None,
     "query": {},
@@ -63,6 +66,7 @@ class Templates:
             format_payload=format_payload,
             first=lambda mapping, count: list(islice(mapping.items(), count)),
             FORMATS=FORMATS,
+            CHART_MINUTES=MINUTES,
             version=__version__,
             static_version=static_version,
         )
@@ -109,7 +113,11 @@ def _sentence(value: str) -> Markup:
     """Capitalize the first word, unless it is a name, and set text between backquotes as code."""
     if value.partition(" ")[0].isalpha():
         value = value[0].upper() + value[1:]
-    return Markup(re.sub(r"`([^`]+)`", r"<code>\1</code>", str(_text(value))))
+    parts = _CODE.split(escaped_text(abridged(value, MAX_TEXT_CHARACTERS)))
+    return Markup().join(
+        Markup("<code>{}</code>").format(part) if index % 2 else part
+        for index, part in enumerate(parts)
+    )
 
 
 def _url(page: str, /, **query: object) -> Markup:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
+from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
@@ -17,6 +19,12 @@ from broker.service.administration.search.values import (
     SearchQuery,
 )
 from broker.service.monitoring.history import BrokerSample
+from broker.service.monitoring.topic_history import (
+    TOPICS_PER_TURN,
+    OwnerHistory,
+    SeriesKey,
+    points_in,
+)
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.admin.codec import fill, id_message, id_of, read, scheduled_id_of
 from magnetar.admin.exchange_values import UnroutableMessages
@@ -27,6 +35,7 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.scheduled_id import ScheduledId
 from magnetar.wire import admin_pb2 as pb
+from serverlib.in_turns import in_turns
 
 ROWS_PER_TURN: Final = 500
 """The number of rows to convert before yielding to the event loop."""
@@ -114,6 +123,17 @@ class InspectionCalls:
         for one in await self._here.history(request.since_ms):
             reply.samples.add(**one._asdict())
 
+    async def GetTopicHistory(
+        self, request: pb.TopicHistoryRequest, reply: pb.TopicHistoryReply
+    ) -> None:
+        key = SeriesKey(request.kind, request.name)
+        found = await self._here.topic_history(
+            request.topics, key, request.start_ms, request.step_ms
+        )
+        async for history in in_turns(found, TOPICS_PER_TURN):
+            fields: dict[str, Any] = history._asdict() | {"points": chain(*history.points)}
+            reply.owners.add(**fields)
+
 
 async def _fill_in_turns(reply: Any, found: SearchPage | PartitionMatches) -> None:
     fill(reply, replace(found, messages=()))
@@ -182,6 +202,26 @@ class RemoteInspection:
         return read(
             Symptoms, await invoke(self._transport, "ListSymptoms", request, pb.ListSymptomsReply)
         )
+
+    async def topic_history(
+        self, topics: Collection[str], key: SeriesKey, start_ms: int, step_ms: int
+    ) -> list[OwnerHistory]:
+        request = pb.TopicHistoryRequest(
+            topics=topics, kind=key.kind, name=key.name, start_ms=start_ms, step_ms=step_ms
+        )
+        reply = await invoke(self._transport, "GetTopicHistory", request, pb.TopicHistoryReply)
+        return [
+            OwnerHistory(
+                topic=owner.topic,
+                created_ms=owner.created_ms,
+                epoch=owner.epoch,
+                start_ms=owner.start_ms,
+                is_loaded=owner.is_loaded,
+                subscribed_ms=owner.subscribed_ms,
+                points=points_in(owner.points),
+            )
+            async for owner in in_turns(reply.owners, TOPICS_PER_TURN)
+        ]
 
     async def history(self, since_ms: int) -> list[BrokerSample]:
         request = pb.BrokerHistoryRequest(since_ms=since_ms)

@@ -107,6 +107,33 @@ class TopicSearch:
             key=lambda one: (one.append_timestamp, one.message_id),
         )
 
+    async def from_offset(
+        self, topic: str, partition: int, offset: int, count: int, max_data_bytes: int
+    ) -> PartitionMatches:
+        """Return the messages from an offset on. A topic without partitions is partition 0."""
+        names = await self._routing.names(topic)
+        if partition >= len(names):
+            raise InvalidArgument(
+                f"{topic} has no partition {partition}; its last one is {len(names) - 1}"
+            )
+        query = SearchQuery(delayed=False, max_data_bytes=max_data_bytes)
+
+        async def read(owner: Owner, name: str) -> PartitionMatches:
+            last = await owner.inspection.search(
+                name, replace(query, newest=1), SearchPosition(), 1
+            )
+            position = replace(last.position, ordinal=offset)
+            if position.done:
+                return PartitionMatches(position=position)
+            return await owner.inspection.search(name, query, position, count)
+
+        try:
+            return await self._routing.at_owner(names[partition], read)
+        except TopicNotFound:
+            if names[partition].partition < 0:
+                raise
+            return PartitionMatches()  # a partition does not exist until its first use
+
     async def count(self, topic: str, query: SearchQuery) -> int:
         """Return the number of the topic's messages in the query's range of time."""
         return sum(one.total_messages for one in await self._counts(topic, query))

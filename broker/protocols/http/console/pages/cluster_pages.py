@@ -4,22 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+from contextlib import suppress
 from typing import Final, NamedTuple
 
-from broker.protocols.http.console.charts import charts_of
+from broker.protocols.http.console.charts import MINUTES, charts_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
 from broker.service.administration.cluster_view import ClusterHistory
 from broker.service.administration.diagnosis import gaps_in
 from broker.service.administration.merging import sum_of_links
+from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.doctor.findings import counted
+from broker.service.doctor.server_rules import Servers
 from broker.service.monitoring.history import BrokerSample
 from magnetar.admin.topic_values import ReplicationStats
+from magnetar.errors import MetadataError
 from metadata.bookies import BookieRegistration
 from metadata.brokers import leader_of
+from metadata.open import ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX
 
 CENSUS_WAIT_S: Final = 0.2
-CHART_MINUTES: Final = (5, 15, 60)
 LARGEST_BACKLOGS: Final = 5
 FINDINGS_PER_PAGE: Final = 10
 
@@ -37,6 +41,8 @@ class BookieRow(NamedTuple):
     state: str
     running: BookieRegistration | None
     ledgers: int
+    address: str
+    """For a bookie that is down, its last address, if that is known."""
 
 
 async def _history(call: Call) -> ClusterHistory | None:
@@ -44,16 +50,17 @@ async def _history(call: Call) -> ClusterHistory | None:
 
 
 async def _overview(call: Call) -> Values:
-    findings, usage, history = await asyncio.gather(
+    findings, usage, history, servers = await asyncio.gather(
         call.administration.diagnosis.findings("", CENSUS_WAIT_S, with_gaps=False),
         call.administration.cluster.usage(),
         _history(call),
+        _readable_servers(call),
     )
     findings += gaps_in(usage)
     now_ms, charts = call.broker.clock.wall_ms(), None
     known_ms = now_ms - history.samples[0].time_ms if history and history.samples else 0
-    fitting = next((one for one in CHART_MINUTES if one * 60_000 >= known_ms), CHART_MINUTES[-1])
-    minutes = call.number("minutes", 0, CHART_MINUTES[-1]) or fitting
+    fitting = next((one for one in MINUTES if one * 60_000 >= known_ms), MINUTES[-1])
+    minutes = call.number("minutes", 0, MINUTES[-1]) or fitting
     if history is not None:
         charts = charts_of(history.samples, now_ms - minutes * 60_000, now_ms)
     behind = (one for one in usage.topics if one.total_backlog_messages)
@@ -70,19 +77,44 @@ async def _overview(call: Call) -> Values:
         ),
         "is_healthy": all(one.severity == "note" for one in findings),
         "usage": usage,
+        "servers": await _server_summary(call, servers, history),
         "largest": heapq.nlargest(LARGEST_BACKLOGS, behind, lambda one: one.total_backlog_messages),
         "charts": charts,
         "minutes": minutes,
-        "minute_choices": CHART_MINUTES,
     }
 
 
-async def _servers(call: Call) -> Values:
-    servers, history = await asyncio.gather(
-        call.administration.cluster.servers(CENSUS_WAIT_S), _history(call)
-    )
-    leader, brokers = leader_of(servers.brokers), []
-    for one in servers.brokers:
+async def _readable_servers(call: Call) -> Servers | None:
+    """Return None while the metadata store does not respond."""
+    if call.administration.cluster.is_metadata_connected:
+        with suppress(MetadataError, TimeoutError):
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
+                return await call.administration.cluster.servers(CENSUS_WAIT_S)
+    return None
+
+
+async def _server_summary(
+    call: Call, servers: Servers | None, history: ClusterHistory | None
+) -> Values | None:
+    """Return the overview's servers. Those with a problem come first, because a list may be cut."""
+    if not await call.may("cluster.get"):
+        return None
+    metadata_url = call.broker.settings.metadata_url
+    is_zookeeper = metadata_url.startswith((ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX))
+    bookies = _bookie_rows(servers) if servers else []
+    return {
+        "brokers": sorted(_broker_rows(call, history), key=lambda row: row.state == "up"),
+        "bookies": sorted(bookies, key=lambda row: row.state == "writable"),
+        "metadata_kind": "ZooKeeper" if is_zookeeper else "Embedded store",
+        "metadata_url": metadata_url if await call.may("cluster.state") else None,
+        "metadata_responds": servers is not None,
+    }
+
+
+def _broker_rows(call: Call, history: ClusterHistory | None) -> list[BrokerRow]:
+    registered = call.broker.directory.all()
+    leader, brokers = leader_of(registered), []
+    for one in registered:
         state = "draining" if one.draining else "up"
         if history is not None and one.broker_id in history.silent.brokers:
             is_outdated = one.broker_id in history.silent.outdated
@@ -91,6 +123,10 @@ async def _servers(call: Call) -> Values:
         brokers.append(BrokerRow(one.broker_id, str(one.address), state, one is leader, sample))
     for gone, _ in call.broker.departures.all():
         brokers.append(BrokerRow(gone.broker_id, str(gone.address), "down"))
+    return brokers
+
+
+def _bookie_rows(servers: Servers) -> list[BookieRow]:
     bookies = []
     for name in servers.bookies:
         running = servers.roster.running.get(name)
@@ -100,7 +136,19 @@ async def _servers(call: Call) -> Values:
         elif running is not None and running.limbo:
             state = "refilling"
         ledgers = -1 if servers.ledgers is None else servers.ledgers.by_bookie[name]
-        bookies.append(BookieRow(name, state, running, ledgers))
+        known = running or servers.marks.get(name)
+        bookies.append(
+            BookieRow(name, state, running, ledgers, str(known.address) if known else "")
+        )
+    return bookies
+
+
+async def _servers(call: Call) -> Values:
+    servers, history = await asyncio.gather(
+        call.administration.cluster.servers(CENSUS_WAIT_S), _history(call)
+    )
+    brokers = _broker_rows(call, history)
+    bookies = _bookie_rows(servers)
     offloading, shows_store = call.broker.parts.offloading, await call.may("cluster.state")
     backups = call.administration.backups
     by_state = {"name": lambda one: one.name, "state": lambda one: one.state}

@@ -46,6 +46,7 @@ _SELECTORS: Final = {
 class Letter(NamedTuple):
     message_id: MessageId
     failure: DeadLetter
+    offset: int | None
 
 
 async def _topics(call: Call) -> Values:
@@ -67,7 +68,7 @@ async def _oldest(call: Call) -> tuple[list[Letter], int]:
         for message in found:
             last[message.message_id.partition] = message.message_id
             if failure := DeadLetter.of(message.properties):
-                letters.append(Letter(message.message_id, failure))
+                letters.append(Letter(message.message_id, failure, message.offset))
         if not found or len(letters) >= min(total, MAX_EXAMINED):
             break
     return letters, total

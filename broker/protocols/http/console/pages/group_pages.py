@@ -22,6 +22,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages import topic_charts
 from broker.service.administration.groups.listing import COLUMNS
 from broker.service.administration.groups.values import OFFSET, SHIFT, TIME, ResetTarget
 from broker.service.doctor import group_rules
@@ -73,11 +74,17 @@ async def _group(call: Call) -> Values:
         (member, sum(lags.get((x.topic, at), 0) for x in member.assignment for at in x.partitions))
         for member in group.members
     ]
+    topics = sorted({partition.topic for partition in group.partitions})
+    search = call.administration.search
     return {
         "group": group,
+        **await topic_charts.of_group(call, group),
         "findings": await _findings(call, group),
         "clients": {one.member_id: one.client_id or one.member_id for one in group.members},
-        "topics": sorted({one.topic for one in group.partitions}),
+        "topics": topics,
+        "readable": {
+            name for name in topics if await search.may_search(f"{group.namespace}/{name}")
+        },
         "unread": sum(not one.member_ids for one in group.partitions),
         "partitions": Listing(
             "partitions",

@@ -1,4 +1,4 @@
-"""The newest messages of a topic, search, trace, and publishing a test message."""
+"""The messages of a topic, search, trace, and publishing a test message."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ from broker.service.administration.search.values import SearchQuery
 from broker.service.gateway.values import PublishRequest
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MessageNotFound
+from magnetar.message_id import MessageId, parse_offset
 from magnetar.outgoing_message import OutgoingMessage
-from magnetar.scheduled_id import parse_any_id
+from magnetar.scheduled_id import ScheduledId, parse_any_id
 
 PAGE_MESSAGES: Final = 20
 PREVIEW_BYTES: Final = 4 << 10
@@ -35,9 +36,30 @@ def _format(call: Call) -> str:
     return wanted if (wanted := call.text("format")) in FORMATS else FORMATS[0]
 
 
-async def _newest(call: Call) -> Values:
-    messages = await call.administration.search.newest(call.topic, PAGE_MESSAGES, PREVIEW_BYTES)
-    return {"messages": messages, "format": _format(call)}
+async def _messages(call: Call) -> Values:
+    """Show the newest messages, or those from the query's offset."""
+    search = call.administration.search
+    values: Values = {"messages": (), "found": None, "problem": "", "format": _format(call)}
+    if not call.text("offset"):
+        return values | {"messages": await search.newest(call.topic, PAGE_MESSAGES, PREVIEW_BYTES)}
+    try:
+        offset = call.number("offset", maximum=2**63 - 1)
+        found = await search.from_offset(
+            topic=call.topic,
+            partition=call.number("partition", 0),
+            offset=offset,
+            count=PAGE_MESSAGES,
+            max_data_bytes=PREVIEW_BYTES,
+        )
+    except InvalidArgument as error:
+        return values | {"problem": str(error), "status": 400}
+    earlier = max(min(offset, found.position.end_ordinal) - PAGE_MESSAGES, 0)
+    return values | {
+        "messages": found.messages,
+        "found": found,
+        "offset": offset,
+        "earlier": earlier,
+    }
 
 
 async def _backlog(call: Call) -> Values:
@@ -73,12 +95,23 @@ async def _search(call: Call) -> Values:
     return values | {"found": found}
 
 
+async def _traced_id(call: Call) -> MessageId | ScheduledId:
+    if (offset := parse_offset(call.text("id"))) is None:
+        return parse_any_id(call.text("id"))
+    found = await call.administration.search.from_offset(
+        call.topic, call.number("partition", 0), offset, count=1, max_data_bytes=1
+    )
+    if not found.messages or found.messages[0].offset != offset:
+        raise MessageNotFound(f"no message was found at offset {offset}; see the tab Messages")
+    return found.messages[0].message_id
+
+
 async def _trace(call: Call) -> Values:
     values: Values = {"trace": None, "problem": "", "format": _format(call)}
     if not call.text("id"):
         return values
     try:
-        trace = await call.administration.trace.of(call.topic, parse_any_id(call.text("id")))
+        trace = await call.administration.trace.of(call.topic, await _traced_id(call))
     except (InvalidArgument, MessageNotFound) as error:
         status = 404 if isinstance(error, MessageNotFound) else 400
         return values | {"problem": str(error), "status": status}
@@ -120,7 +153,7 @@ async def _publish(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("messages", SEARCH, _newest, TOPIC),
+    Page("messages", SEARCH, _messages, TOPIC),
     Page("search", SEARCH, _search, TOPIC),
     Page("backlog", "subscriptions.peek", _backlog, SUBSCRIPTION),
     Page("trace", "messages.trace", _trace, TOPIC),

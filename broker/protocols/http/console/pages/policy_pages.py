@@ -14,9 +14,17 @@ from broker.access.rules import (
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
 from broker.service.doctor.findings import counted
+from magnetar.admin.policy_text import format_policy_value
 from magnetar.admin.values import EffectivePolicy, PolicyValue
 from magnetar.topic import TopicName
-from tenants.policies import SETTINGS, BacklogQuotaPolicy, Level, Setting, parse_changes
+from tenants.policies import (
+    SETTINGS,
+    BacklogQuotaPolicy,
+    Level,
+    PolicyGroup,
+    Setting,
+    parse_changes,
+)
 
 SCOPE: Final = ("namespace", "topic")
 _RETENTION: Final = frozenset({"retention_minutes", "retention_bytes"})
@@ -38,8 +46,8 @@ def _level(call: Call) -> Level:
     return Level.TOPIC if call.topic else Level.NAMESPACE if call.namespace else Level.CLUSTER
 
 
-def _shown(value: PolicyValue) -> str:
-    return str(value).lower() if isinstance(value, bool) else str(value)
+def _shown(name: str, value: PolicyValue) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(format_policy_value(name, value))
 
 
 async def _effective(call: Call) -> dict[str, EffectivePolicy]:
@@ -59,8 +67,9 @@ async def _policies(call: Call) -> Values:
         protected |= LIMIT_POLICIES if call.broker.settings.access.protect_limits else frozenset()
     wanted, rows = call.text("filter").casefold(), []
     for setting in SETTINGS:
-        if wanted in f"{setting.name} {setting.doc}".casefold():
-            value, source = _shown(effective[setting.name].value), effective[setting.name].source
+        if wanted in f"{setting.name} {setting.doc} {setting.group}".casefold():
+            value = _shown(setting.name, effective[setting.name].value)
+            source = effective[setting.name].source
             rows.append(
                 PolicyRow(
                     setting,
@@ -71,7 +80,11 @@ async def _policies(call: Call) -> Values:
                     level <= setting.narrowest and setting.name not in protected,
                 )
             )
-    return {"rows": rows, "level": level.name.lower()}
+    groups = {group: [row for row in rows if row.setting.group is group] for group in PolicyGroup}
+    return {
+        "groups": {group: members for group, members in groups.items() if members},
+        "level": level.name.lower(),
+    }
 
 
 def _changes(call: Call) -> dict[str, PolicyValue | None]:

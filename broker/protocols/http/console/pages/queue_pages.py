@@ -24,6 +24,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.bindings import binding_values
 from broker.service.administration.queues.exchanges import route_in, routing_resource
 from broker.service.administration.queues.lists import QUEUE_COLUMNS
@@ -61,6 +62,7 @@ async def _queue(call: Call) -> Values:
     is_shared = not stats.queue.exclusive
     values = {
         "stats": stats,
+        **await topic_charts.of_queue(call, stats.queue.topic),
         "findings": await _findings(call, stats) if await call.may(STATS, topic) else [],
         "may_search": await call.may(SEARCH, topic),
         "may_peek": await call.may("subscriptions.peek", replace(topic, subscription=SUBSCRIPTION)),

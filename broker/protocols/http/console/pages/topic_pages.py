@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
-from broker.access.rules import STATS
+from broker.access.rules import STATS, Resource
 from broker.protocols.http.console.charts import stripes_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
@@ -22,7 +22,9 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.connection_pages import producer_listing
+from broker.service.administration.listing import split_namespace
 from broker.service.administration.placement import ledgers_of
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
@@ -32,9 +34,11 @@ from magnetar.admin.topic_values import ConsumerStats, LedgerSpace, TopicStats
 from magnetar.topic import TopicName
 from metadata.brokers import KAFKA
 from metadata.ledgers import LedgerMetadata, LedgerState
+from serverlib.in_turns import in_turns
 
 SHORT_PAGE_ROWS: Final = 20
 """The length of a list on a page that has several."""
+SUGGESTED_NAMESPACES: Final = 100
 MAX_FRAGMENTS: Final = 5
 """The number of fragments that are drawn for one ledger."""
 
@@ -96,7 +100,22 @@ def consumer_listing(
 
 async def _topics(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
-    return {"usage": usage, **await topic_table(call, usage.topics)}
+    return {
+        "usage": usage,
+        "namespaces": await _namespaces_for_new_topics(call),
+        **await topic_table(call, usage.topics),
+    }
+
+
+async def _namespaces_for_new_topics(call: Call) -> list[str]:
+    """Return some namespaces in which the caller may create a topic."""
+    allowed = []
+    async for namespace in in_turns(call.broker.inventory.namespaces()):
+        if await call.may("topics.create", Resource.named(namespace=namespace)):
+            allowed.append(namespace)
+            if len(allowed) == SUGGESTED_NAMESPACES:
+                break
+    return allowed
 
 
 async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
@@ -113,6 +132,8 @@ async def _topic(call: Call) -> Values:
     rows = backlog_rows(stats)
     return {
         "stats": stats,
+        **await topic_charts.of_topic(call),
+        "queue_consumers": await _queue_consumers(call) if stats.queue else None,
         "backlog": _backlog_of(stats),
         "backlog_of": _backlog_of,
         "can_offload": call.broker.parts.offloading is not None
@@ -153,6 +174,12 @@ async def _topic(call: Call) -> Values:
             SHORT_PAGE_ROWS,
         ),
     }
+
+
+async def _queue_consumers(call: Call) -> int | None:
+    """Return the count of the page Queues. The statistics also list the clients of `basic.get`."""
+    usage = await call.administration.cluster.usage(call.topic)
+    return next((row.queue.consumers for row in usage.topics if row.queue), None)
 
 
 def _consumers(stats: TopicStats) -> Iterator[tuple[str, ConsumerStats]]:
@@ -216,6 +243,10 @@ def _fragments(space: LedgerSpace, record: LedgerMetadata) -> list[FragmentRow]:
     return rows[-MAX_FRAGMENTS:]
 
 
+def _in_namespace(given: Mapping[str, str]) -> Resource:
+    return Resource(*split_namespace(given.get("namespace", "").strip()))
+
+
 async def _create(call: Call) -> Done:
     made = await call.administration.topics.topics.create(
         f"persistent://{call.namespace}/{call.text('name')}", call.number("partitions", 0)
@@ -259,6 +290,7 @@ PAGES: Final = (
 )
 ACTIONS: Final = (
     Action("create-topic", "topics.create", _create, NAMESPACE),
+    Action("create-topic-in", "topics.create", _create, resource=_in_namespace),
     Action("resize-topic", "topics.resize", _resize, TOPIC),
     Action("offload-topic", "topics.offload", _offload, TOPIC),
     Action("delete-topic", "topics.delete", _delete, TOPIC, _ask_to_delete),

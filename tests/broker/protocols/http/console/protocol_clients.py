@@ -1,14 +1,16 @@
-"""MQTT and AMQP clients for the console to show."""
+"""Clients of MQTT, AMQP and the schema registry, for the console to show."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pika
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from paho.mqtt import client as paho
 
 from tests.broker.protocols.amqp.threaded import pika_channel
-from tests.broker.protocols.http.console.world import World
+from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 from tests.broker.protocols.http.rest.world import token_of
 from tests.support.waiting import eventually
 
@@ -62,3 +64,21 @@ def on_channel(world: World, namespace: str, work) -> None:
 def channel_of(world: World, namespace: str):
     role = namespace.partition("/")[0]
     return pika_channel(world.nodes[1].amqp_address, namespace, role, token_of(role))
+
+
+def registry_of(world: World, topic: str) -> SchemaRegistryClient:
+    return SchemaRegistryClient(
+        {
+            "url": f"http://{world.nodes[1].admin_address}/registry/{namespace_of(topic)}",
+            "bearer.auth.credentials.source": "STATIC_TOKEN",
+            "bearer.auth.token": token_of(tenant_of(topic)),
+            "bearer.auth.logical.cluster": "ignored",
+            "bearer.auth.identity.pool.id": "ignored",
+        }
+    )
+
+
+def register(world: World, topic: str, subject: str, *definitions: dict) -> None:
+    with registry_of(world, topic) as registry:
+        for one in definitions:
+            registry.register_schema(subject, Schema(json.dumps(one)))

@@ -9,7 +9,6 @@ from pathlib import Path
 import aiohttp
 import pytest
 from confluent_kafka import Producer
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 from confluent_kafka.schema_registry.avro import AvroSerializer
 from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf.source_context_pb2 import SourceContext
@@ -18,6 +17,7 @@ from magnetar.admin.pages import PageRequest
 from magnetar.errors import IncompatibleSchema, ResourceNotFound, Unauthorized
 from magnetar.schema import ProtobufNativeSchema
 from magnetar.schema_info import SchemaInfo
+from tests.broker.protocols.http.console.protocol_clients import register, registry_of
 from tests.broker.protocols.http.console.transacting import (
     DIALOG,
     client_of,
@@ -38,24 +38,6 @@ package google.protobuf;
 // The file that a value is from.
 message SourceContext { string file_name = 1; }
 """
-
-
-def registry_of(world: World, topic: str) -> SchemaRegistryClient:
-    return SchemaRegistryClient(
-        {
-            "url": f"http://{world.nodes[1].admin_address}/registry/{namespace_of(topic)}",
-            "bearer.auth.credentials.source": "STATIC_TOKEN",
-            "bearer.auth.token": token_of(tenant_of(topic)),
-            "bearer.auth.logical.cluster": "ignored",
-            "bearer.auth.identity.pool.id": "ignored",
-        }
-    )
-
-
-def register(world: World, topic: str, subject: str, *definitions: dict) -> None:
-    with registry_of(world, topic) as registry:
-        for one in definitions:
-            registry.register_schema(subject, Schema(json.dumps(one)))
 
 
 def produce(world: World, topic: str) -> None:

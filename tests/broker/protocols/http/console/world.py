@@ -181,14 +181,19 @@ def _root(service_url: str) -> Client:
 
 
 @asynccontextmanager
-async def in_process(folder: Path, **settings: object) -> AsyncIterator[World]:
-    """Run two brokers and three bookies in this process."""
+async def in_process(
+    folder: Path,
+    brokers: Sequence[str] = ("b1", "b2"),
+    bookies: Sequence[str] = ("k1", "k2", "k3"),
+    **settings: object,
+) -> AsyncIterator[World]:
+    """Run brokers and bookies in this process."""
     (folder / "users").write_text(f"root:{CHEAP_HASH}\n")
     access = replace(enforced(folder), users_file=str(folder / "users"))
-    async with InProcessCluster(bookies=("k1", "k2", "k3")) as made, AsyncExitStack() as stack:
+    async with InProcessCluster(bookies=bookies) as made, AsyncExitStack() as stack:
         nodes = [
             await stack.enter_async_context(made.broker(name, access=access, **settings))
-            for name in ("b1", "b2")
+            for name in brokers
         ]
         client = await stack.enter_async_context(_root(f"magnetar://{nodes[0].address}"))
         await client.admin.policies.set({"ensemble_size": 2, "write_quorum": 2, "ack_quorum": 2})

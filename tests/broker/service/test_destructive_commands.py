@@ -1,0 +1,78 @@
+"""No rule of doctor puts a destructive command first."""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from typer.main import get_command
+
+from broker.protocols.http.console.rendering import _sentence
+from broker.service import doctor
+from broker.service.doctor.backup_rules import expiry_suspended
+from broker.service.doctor.findings import WARNING, Code, magnetar, worst_first
+from magnetar.admin.inspection_values import Finding
+from magnetar.cli.app import app
+
+HARMLESS = re.compile(
+    r"magnetar ((admin \w+|dlq|backup) (list|get|stats|status|peek|effective|why-space|bindings"
+    r"|roles|refused|unclaimed|create|grant|set-patterns|set-password|set-limits|drain|resume"
+    r"|unload|redrive|restore-topic)|doctor|read|fsck|events|backup(?= NAME)) "
+)
+"""The commands that discard nothing. Any other needs a row in `doctor.destructive`."""
+ONLY_IN_REMEDIES = {"admin ledgers take-over"}
+
+
+def first(command: str) -> Finding:
+    return worst_first([Finding(WARNING, Code.NO_CONSUMERS, "", "", "do it", command)])[0]
+
+
+def commands_in(path: Path) -> Iterator[str]:
+    """Yield each command that a module can build, also from a group and a separate verb."""
+    nodes = [*ast.walk(ast.parse(path.read_text()))]
+    texts = {node.value for node in nodes if isinstance(node, ast.Constant)}
+    for node in nodes:
+        match node:
+            case ast.Call(ast.Name("magnetar"), [ast.Constant(command), *_]):
+                yield command
+            case ast.Constant(str(prefix)) if re.fullmatch(r"admin \w+ ", prefix):
+                group = get_command(app)
+                for word in prefix.split():
+                    group = group.get_command(group.context_class(group), word)
+                verbs = group.list_commands(group.context_class(group))
+                yield from (prefix + verb for verb in verbs if verb in texts)
+            case ast.Constant(str(command)) if command.startswith("admin "):
+                yield command
+
+
+def test_every_command_of_every_rule_is_harmless_or_comes_second() -> None:
+    rules = Path(doctor.__file__).parent.glob("*_rules.py")
+    commands = {command for path in rules for command in commands_in(path)}
+    assert {"admin queues purge", "admin devices end-session", "cluster decommission"} <= commands
+    for command in commands - ONLY_IN_REMEDIES:
+        line = magnetar(command, "NAME=1")
+        finding = first(line)
+        assert HARMLESS.match(f"{finding.command} "), command
+        assert line == finding.command or f"`{line}`" in finding.remedy
+        assert worst_first([finding]) == [finding]
+
+
+@pytest.mark.parametrize(
+    ("change", "verb"),
+    [("retention_minutes=60", "effective"), ("publish_rate_bytes=-1", "set publish_rate_bytes=-1")],
+)
+def test_only_a_policy_that_lifts_a_limit_comes_first(change: str, verb: str) -> None:
+    finding = first(magnetar("admin policies set", change, topic="a=b"))
+    assert finding.command == f"magnetar admin policies {verb} --topic a=b"
+
+
+def test_resuming_expiry_comes_second() -> None:
+    assert worst_first([expiry_suspended()])[0].command == "magnetar admin policies effective"
+
+
+def test_a_backquote_in_a_name_stays_inside_the_shown_command() -> None:
+    shown = _sentence(first(magnetar("admin queues purge", "a`<b>'`")).remedy)
+    assert (shown.count("<code>"), shown.count("`"), shown.count("<b>")) == (1, 2, 0)
