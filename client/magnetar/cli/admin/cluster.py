@@ -95,7 +95,7 @@ def resume(
 @bookies.command("list")
 @with_json_switch
 def list_bookies(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """List all bookies with their ledgers and space, including those that are down."""
+    """List all bookies, up or down, with their ledgers and space."""
     with administration(url) as admin:
         found = admin.bookies.list(with_usage=True)
     dump(output, found) if output.structured else table(map(_bookie_row, found), "no bookies")

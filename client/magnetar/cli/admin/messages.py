@@ -117,7 +117,7 @@ def _whole(client: Client, found: StoredMessage) -> StoredMessage:
 def last_id(
     topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL
 ) -> None:
-    """Show the id of each partition's newest message, and on a terminal its offset."""
+    """Show the id of each partition's newest message. A terminal also gets its offset."""
     with administration(url) as admin:
         found = admin.messages.last_ids(topic)
         if output.structured or not sys.stdout.isatty():

@@ -239,7 +239,7 @@ def seek(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move a subscription to another position, to replay or skip messages.
+    """Move a subscription, to replay or skip messages.
 
     Its consumers stay connected and continue from there.
 
