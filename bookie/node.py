@@ -309,6 +309,7 @@ class BookieNode:
             limits=self.settings.repair,
             counters=self.repair_status,
         )
+        self._repair_links.push_async_callback(parts.events.finish)
         name, status = self.settings.bookie_id, self.repair_status
         disk_check = DiskCheck(
             name, self.storage, self._compactor, parts, status, self._check_small_files

@@ -39,6 +39,7 @@ from broker.service.broker import Broker
 from broker.service.context import BrokerContext
 from broker.service.gateway.gateway import Gateway
 from broker.service.health import BrokerHealth
+from broker.service.monitoring.server_events import ServerEvents
 from broker.settings import BrokerSettings
 from broker.topic.forwarding.sdk_forwarder import SdkForwarder
 from broker.topic.replication.sdk_dialer import SdkDialer
@@ -301,11 +302,13 @@ class BrokerNode:
                 self._peer_links.transport,
                 self._clock,
                 self.broker.parts.site.level,
+                self.broker.parts.events,
             ),
             resume_deletion,
         )
         await self._require_no_restore()  # one that began before this broker registered
         self.broker.start_monitoring()
+        self._record_events(self.broker)
         self.broker.spawn(
             self._health.watch_links(
                 self._client.check_links,
@@ -314,6 +317,17 @@ class BrokerNode:
             ),
             "bookie links",
         )
+
+    def _record_events(self, broker: Broker) -> None:
+        events = ServerEvents(
+            store=self._store,
+            brokers=broker.directory,
+            bookies=self._bookies,
+            recorder=broker.parts.events,
+            broker_id=self.settings.broker_id,
+            clock=self._clock,
+        )
+        broker.spawn(events.run(), "events")
 
     async def _require_no_restore(self) -> None:
         if (backup_id := await unfinished_restore(self._store)) is not None:

@@ -130,9 +130,13 @@ class ScheduleLog:
     @property
     def size_bytes(self) -> int:
         """The total size of the ledgers. A ledger of unknown size counts as 0."""
+        return sum(map(self.bytes_of, self.ledger_ids))
+
+    def bytes_of(self, ledger_id: LedgerId) -> int:
         writer = self._chain.writer if self._chain is not None else None
-        open_bytes = writer.length_bytes if writer is not None else 0
-        return open_bytes + sum(self._sizes.values())
+        if writer is not None and writer.ledger_id == ledger_id:
+            return writer.length_bytes
+        return self._sizes.get(ledger_id, 0)
 
     # -- trimming ------------------------------------------------------------------------------
 

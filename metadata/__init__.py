@@ -42,6 +42,7 @@ Repositories:
 - `users`: the users of tenants and of the cluster
 - `cluster`: the cluster's id, and the secret key that its servers share
 - `bookies`, `brokers`: the running processes
+- `events`, `event_recorder`: the history of events, and the task of each server that adds to it
 - `peers`: the other clusters in geo-replication
 - `deletion_marks`: tombstones, so that geo-replication does not bring deleted data back
 - `replication_lag`: each broker's geo-replication backlog

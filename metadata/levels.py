@@ -151,6 +151,8 @@ QUEUE_DECLARERS: Final = 14
 """The format version from which a queue stores the role that gave it a dead-letter exchange."""
 COMPARED_SCHEDULES: Final = 14
 """The format version from which a topic stores cancellations for peers that are restored."""
+EVENTS: Final = 14
+"""The format version that adds the history of events. An older backup would copy it."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

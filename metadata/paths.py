@@ -40,6 +40,7 @@
     /ledgers/by-id/HHHHHHHHHH/MMM/LLL           a ledger, by its id in hexadecimal
     /object-store                               the cluster's folder and marker in its object store
     /backups                                    the progress and the results of the last backups
+    /events                                     the history of events
     /unfinished-restore                         the backup that is being restored
     /topic-restore/LEDGER                       the last restore of a topic, and its new ledgers
     /running-backup             (ephemeral)     the backup that is being made
@@ -76,6 +77,7 @@ BACKUPS: Final = "/backups"
 UNFINISHED_RESTORE: Final = "/unfinished-restore"
 TOPIC_RESTORE: Final = "/topic-restore"
 RUNNING_BACKUP: Final = "/running-backup"
+EVENTS: Final = "/events"
 PEERS: Final = "/peers"
 USERS: Final = "/users"
 TENANT_USERS: Final = "/users/tenants"
@@ -127,7 +129,7 @@ _NOT_BACKED_UP: Final = frozenset(
     for path in (
         *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, OBJECT_STORE, ZOOKEEPER_OWN),
         *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE, TOPIC_RESTORE),
-        *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE),
+        *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE, EVENTS),
     )
 )
 PERSISTENT: Final = "persistent://"

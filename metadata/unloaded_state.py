@@ -45,6 +45,12 @@ class UnloadedState:
     offloaded_bytes: int = 0
     store_only_bytes: int = 0
     """The parts of `size_bytes`, as in `TopicRecord`."""
+    scheduled_bytes: int = 0
+    """The size of the ledgers of delayed messages, which `size_bytes` omits."""
+
+    @property
+    def storage_bytes(self) -> int:
+        return self.size_bytes + self.scheduled_bytes
 
     @property
     def feature_backlogs(self) -> dict[str, int]:
@@ -79,6 +85,8 @@ def encode_unloaded(state: UnloadedState) -> Json:
     if state.offloaded_bytes:
         fields["offloaded_bytes"] = state.offloaded_bytes
         fields["store_only_bytes"] = state.store_only_bytes
+    if state.scheduled_bytes:
+        fields["scheduled_bytes"] = state.scheduled_bytes
     return fields
 
 
@@ -120,4 +128,5 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         hold_kinds=tuple(map(str, reader.items("hold_kinds"))) if "hold_kinds" in fields else None,
         offloaded_bytes=reader.number("offloaded_bytes", 0),
         store_only_bytes=reader.number("store_only_bytes", 0),
+        scheduled_bytes=reader.number("scheduled_bytes", 0),
     )

@@ -25,6 +25,8 @@ from magnetar.topic import TopicName, check_name
 from metadata import paths
 from metadata.cas import create_settled, put_settled
 from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
+from metadata.event_recorder import EventRecorder
+from metadata.events import Kind
 from metadata.levels import ACLS
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
@@ -75,7 +77,14 @@ class SharedSettings:
     newest format version that all brokers can read.
     """
 
-    def __init__(self, store: MetadataStore, clock: Clock, level: Callable[[], int]) -> None:
+    def __init__(
+        self,
+        store: MetadataStore,
+        clock: Clock,
+        level: Callable[[], int],
+        events: EventRecorder | None = None,
+    ) -> None:
+        self._events = events
         self._level = level
         self._store = store
         self._marks = DeletionMarks(store)
@@ -126,11 +135,31 @@ class SharedSettings:
             later = _take_later(settings, offered, has_stamps=STAMPS in record)
             after = _checked(name, record, settings.values())
             await self._write(path, version, before=before, after=after)
+            if version is not None and after != before:
+                self._record_failover(name, record, after, is_local=bool(changes))
             for one in later:
                 _log.info("%s: cluster %s set %s to %s", name, one.cluster, one.key, one.value)
             return [*settings.values()]
 
         return await retry_on_conflict(attempt, f"the settings of {name}")
+
+    def _record_failover(
+        self, name: str, before: Mapping[str, Any], after: bytes, *, is_local: bool
+    ) -> None:
+        """Record a change of the active cluster. In each cluster, only one write makes it."""
+        former, was_pending = _active_cluster(before)
+        active, is_pending = _active_cluster(json.loads(after))
+        if self._events is None or not active or (active, is_pending) == (former, was_pending):
+            return
+        if former or is_pending or is_local:  # otherwise a peer has only set up replication
+            is_forced = is_local and active != former and not is_pending
+            self._events.record(
+                Kind.FAILOVER_STARTED if is_pending else Kind.FAILOVER,
+                active,
+                former="" if former == active else former,
+                reason="the failover was forced" if is_forced else "",
+                example=name,
+            )
 
     def _shareable(self, name: str, theirs: Iterable[Stamped]) -> list[Stamped]:
         """Return a peer's settings without local policies, and without ACLs that it is unsafe to
@@ -220,6 +249,12 @@ class SharedSettings:
             await create_settled(self._store, path, after)
         elif after != before:
             await put_settled(self._store, path, after, version)
+
+
+def _active_cluster(record: Mapping[str, Any]) -> tuple[str, bool]:
+    """Return the active cluster, and whether the failover to it is pending."""
+    policies = record.get("policies", {})
+    return policies.get("active_cluster", ""), bool(policies.get("failover_pending"))
 
 
 def without_grants_of(record: NamespaceRecord, topic: str) -> NamespaceRecord:

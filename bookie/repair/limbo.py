@@ -17,6 +17,7 @@ from ledger.repair.copying import RepairIncomplete
 from ledger.repair.plan import copies_of
 from ledger.repair.restored import require_all_claimed
 from magnetar.ids import BookieId, LedgerId
+from metadata.events import Kind
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
 
@@ -65,6 +66,7 @@ class LimboRepair:
         await require_all_claimed(self._parts)
         if self._states.node_state == state and await self._states.end_limbo():
             _log.warning("this bookie has all its entries again; its limbo has ended")
+            self._parts.events.record(Kind.REFILL, self._bookie_id)
 
     async def _refill(self, ledger_id: LedgerId) -> None:
         if self._states.is_loss_accepted(ledger_id):

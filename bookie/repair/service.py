@@ -16,7 +16,8 @@ from bookie.repair.status import RepairStatus
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
 from magnetar.errors import MagnetarError
-from magnetar.ids import BookieId
+from magnetar.ids import BookieId, LedgerId
+from metadata.events import Kind
 from metadata.polled_nodes import PolledFolders
 
 _log = logging.getLogger(__name__)
@@ -37,6 +38,7 @@ class RepairService:
         self._bookie_id = bookie_id
         self._storage = storage
         self._parts = parts
+        parts.repairer.on_repaired = self._record_repair
         rejoining = Rejoining(bookie_id, storage, parts)
         self._jobs = {
             "roster": self.follow_roster,
@@ -58,7 +60,24 @@ class RepairService:
     async def run(self) -> None:
         """Run the repair jobs until cancelled."""
         await asyncio.gather(
-            *(self._repeat(name, run_once) for name, run_once in self._jobs.items())
+            *(self._repeat(name, run_once) for name, run_once in self._jobs.items()),
+            self._parts.events.run(),
+        )
+
+    def _record_repair(
+        self, ledger_id: LedgerId, replaced: frozenset[BookieId], duration_s: float
+    ) -> None:
+        former = ", ".join(sorted(replaced))
+        is_leaving = replaced <= self._parts.roster.now().leaving
+        cause = f"the {'decommission' if is_leaving else 'failure'} of {former}"
+        self._parts.events.record(
+            Kind.REPAIR,
+            self._bookie_id,
+            former=former,
+            reason=f"{cause} required new copies" if replaced else "copies were missing",
+            example=str(ledger_id),
+            duration_s=duration_s,
+            series=cause,
         )
 
     async def _repeat(self, name: str, run_once: Callable[[], Awaitable[None]]) -> NoReturn:

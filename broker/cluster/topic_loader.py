@@ -17,6 +17,7 @@ from broker.cluster.ownership.claims import Claims
 from broker.cluster.ownership.membership import Membership
 from broker.cluster.ownership.memory_topics import MemoryTopics
 from broker.cluster.ownership.ownership import Decision, Ownership, Verdict
+from broker.cluster.ownership.takeover_events import TakeoverEvents
 from broker.cluster.ownership.takeovers import TakeoverWatch
 from broker.topic.factory import TopicFactory
 from broker.topic.log.tail_cache import TailCache
@@ -46,6 +47,7 @@ class LogOpener:
     cache: TailCache
     memory: BrokerMemory
     offloading: Offloading | None
+    events: TakeoverEvents
     clock: Clock
 
     async def open(
@@ -64,9 +66,12 @@ class LogOpener:
 
         async def may_take(owner: Owner | None) -> bool:
             # The owner may have changed since the decision was made.
-            return owner == decision.former or (
+            is_allowed = owner == decision.former or (
                 (await self.ownership.for_opening(owner)).verdict is Verdict.HERE
             )
+            if is_allowed:
+                self.events.claiming(name, me, owner, decision)
+            return is_allowed
 
         try:
             log = await ManagedLog.open(
@@ -146,6 +151,7 @@ class TopicLoader:
         if policy_changes != self.maintenance.policy_changes:
             # The change was applied only to the topics that were already loaded.
             self.maintenance.follow_policies()
+        self.logs.events.loaded(name, log.managed.owner)
         if decision.former is not None:
             self.logs.ownership.takeovers_total += 1
             if hold_back:

@@ -35,6 +35,7 @@ from magnetar.wire import admin_pb2 as pb
 from metadata import paths
 from metadata.cached import CachedStore
 from metadata.deletion_marks import STAMPS, DeletionMarks
+from metadata.event_recorder import EventRecorder
 from metadata.store import MetadataStore, SessionState
 from metadata.tenants import NamespaceRepository, PolicyRepository, TenantRepository
 from serverlib.in_turns import in_turns
@@ -108,8 +109,9 @@ class Sharing:
         transport: Callable[[str], Transport],
         clock: Clock,
         level: Callable[[], int],
+        events: EventRecorder | None = None,
     ) -> None:
-        self.settings = SharedSettings(store, clock, level)
+        self.settings = SharedSettings(store, clock, level, events)
         self._cached_settings = SharedSettings(cache, clock, level)
         self._store = store
         self._cache = cache

@@ -34,6 +34,7 @@ from broker.cluster.ownership.ownership import Decision, Ownership, preferred
 from broker.cluster.ownership.placement import Placement
 from broker.cluster.ownership.replication_scanner import ReplicationScanner
 from broker.cluster.ownership.schedule_scanner import ScheduleScanner
+from broker.cluster.ownership.takeover_events import TakeoverEvents
 from broker.cluster.ownership.takeovers import TakeoverWatch
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import TopicScanner
@@ -99,8 +100,9 @@ from metadata.brokers import BrokerRegistration
 from metadata.cached import CachedStore
 from metadata.deletion_marks import DeletionMarks
 from metadata.empty_folders import EmptyFolders
+from metadata.event_recorder import EventRecorder
 from metadata.ledgers import LedgerRepository
-from metadata.levels import SteadyLevel
+from metadata.levels import EVENTS, SteadyLevel
 from metadata.tenant_usage import UsageReports
 from metadata.topics import TopicRepository
 from tenants.tenant_limits import TenantLimitsCache
@@ -181,6 +183,7 @@ class BrokerParts:
         )
         self.directory = self.membership.brokers.directory()
         self.level = SteadyLevel(clock)
+        self.events = EventRecorder(store, clock, lambda: self._common_level() >= EVENTS)
         context.ledgers.broker_level = context.resolver.format_level = self._common_level
         self.schemas = SchemaRegistry(store, context.resolver, clock, self._common_level)
 
@@ -386,6 +389,7 @@ class BrokerParts:
                 cache=self.cache,
                 memory=self.memory,
                 offloading=self.offloading,
+                events=TakeoverEvents(self.events, context.clock),
                 clock=context.clock,
             ),
             factory=self._factory,

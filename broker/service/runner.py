@@ -121,6 +121,7 @@ class BrokerRunner:
         await unregister_on_stop(store, unregistering)
         if parts.spill_store.has_spilled:
             await run_while_reachable(store, self._delete_spilled())
+        await parts.events.finish()
         await parts.directory.stop()
 
     def crash(self) -> None:

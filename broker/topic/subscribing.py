@@ -34,6 +34,7 @@ from broker.topic.subscriptions.start import (
     stored_messages,
 )
 from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.traffic import TrafficCounter
 from magnetar.concurrency.shielded import shield, shielded
 from magnetar.errors import (
     ConnectionFailed,
@@ -63,6 +64,8 @@ class Subscribing:
         """The subscriptions without a name, one for each reader."""
         self.served: dict[Subscription, None] = {}
         """The subscriptions and readers that have consumers. They are woken after each append."""
+        self.ended_traffic = TrafficCounter(clock.monotonic_s())
+        """The deliveries to the readers and subscriptions that no longer exist."""
         self._opening: set[str] = set()
 
     @property
@@ -328,6 +331,7 @@ class Subscribing:
 
     def _forget(self, subscription: Subscription) -> None:
         if self._by_name.get(subscription.name) is subscription:
+            self.ended_traffic.add(subscription.dispatcher.traffic)
             del self._by_name[subscription.name]
             self._topic.forward_queues.forget(subscription.name)
             for feature in self._topic.features:
@@ -343,6 +347,8 @@ class Subscribing:
             subscription.close()
             if subscription in self.readers:
                 self.readers.remove(subscription)
+                self.ended_traffic.add(subscription.dispatcher.traffic)
             if self._by_name.get(subscription.name) is subscription:
+                self.ended_traffic.add(subscription.dispatcher.traffic)
                 del self._by_name[subscription.name]
                 self._topic.forward_queues.forget(subscription.name)

@@ -285,8 +285,15 @@ class Topic:
         """
         return [
             self.publishing.traffic,
-            *(one.dispatcher.traffic for one in self.subscriptions()),
+            *self.outgoing_counters(),
             *self.replication.traffic_counters(),
+        ]
+
+    def outgoing_counters(self) -> list[TrafficCounter]:
+        """Return the counters of all deliveries since the topic was loaded."""
+        return [
+            *(subscription.dispatcher.traffic for subscription in self.subscriptions()),
+            self.subscribing.ended_traffic,
             *(() if self.fetcher is None else (self.fetcher.traffic,)),
         ]
 

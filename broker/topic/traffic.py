@@ -35,6 +35,14 @@ class TrafficCounter:
         self.messages += messages
         self.bytes += size_bytes
 
+    def add(self, other: TrafficCounter) -> None:
+        """Add a counter that is sampled at the same times. Its old traffic does not raise rates."""
+        self.count(other.messages, other.bytes)
+        theirs = {at_s: (messages, size_bytes) for at_s, messages, size_bytes in other._samples}
+        for index, (at_s, messages, size_bytes) in enumerate([*self._samples]):
+            more_messages, more_bytes = theirs.get(at_s, (0, 0))
+            self._samples[index] = (at_s, messages + more_messages, size_bytes + more_bytes)
+
     def sample(self, now_s: float) -> None:
         """Record the current totals, for computing rates later."""
         samples = self._samples

@@ -12,6 +12,7 @@ from ledger.repair.repairer import Repairer
 from ledger.repair.roster import RosterView
 from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieDirectory, BookieRepository
+from metadata.event_recorder import EventRecorder
 from metadata.ledgers import LedgerRepository
 from metadata.store import MetadataStore
 
@@ -38,6 +39,7 @@ class RepairParts:
         self.store = store
         self.clock = clock
         self.limits = limits
+        self.events = EventRecorder(store, clock)
         self.bookies = BookieRepository(store)
         self.records = LedgerRepository(store)
         self.ledgers = LedgerStore(self.records, directory, client, clock, random)

@@ -12,7 +12,7 @@ from ledger.repair import plan
 from ledger.repair.copying import Copier, RepairIncomplete
 from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
-from magnetar.ids import LedgerId
+from magnetar.ids import BookieId, LedgerId
 from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
 
 _CLOSINGS_REMEMBERED: Final = 1_000_000
@@ -37,6 +37,8 @@ class Repairer:
         self._roster = roster
         self._close_timeout_s = close_timeout_s
         self._waiting_since_s: dict[tuple[LedgerId, LedgerState], float] = {}
+        self.on_repaired: Callable[[LedgerId, frozenset[BookieId], float], None] = lambda *_: None
+        """Called with a ledger, the bookies that it no longer uses, and the duration in seconds."""
 
     async def repair(self, ledger_id: LedgerId) -> LedgerMetadata:
         """Repair the ledger as far as the available bookies allow, and return its metadata.
@@ -44,6 +46,8 @@ class Repairer:
         Raises RepairIncomplete if another attempt could do more.
         """
         metadata, version = await self._records.get(ledger_id)
+        before = metadata
+        began_s = self._ledgers.clock.monotonic_s()
         problem: RepairIncomplete | None = None
         for step in plan.steps(metadata):
             if (change := step(metadata, self._roster_with_failures())) is None:
@@ -60,6 +64,9 @@ class Repairer:
                 ledger_id,
                 ", ".join(sorted({copy.bookie for copy in change.copies})),
             )
+        if metadata is not before:
+            duration_s = self._ledgers.clock.monotonic_s() - began_s
+            self.on_repaired(ledger_id, before.bookies - metadata.bookies, duration_s)
         if plan.must_close(metadata, self._roster()):
             await self.close(metadata, version)
             return await self.repair(ledger_id)

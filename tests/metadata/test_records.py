@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from magnetar.admin.acl_values import Acl, PatternPermission
+from magnetar.admin.event_values import ClusterEvent
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import InvalidArgument, InvalidFrame, InvalidTopicName, NotSupported
 from magnetar.ids import BookieId, BrokerId, EntryId, LedgerId
@@ -22,6 +23,9 @@ from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
 from metadata.compaction import CompactedRun, Compaction, OwedRuns
+from metadata.events import History, Server
+from metadata.events import decode_history as decode_events
+from metadata.events import encode_history as encode_events
 from metadata.gaps import Gaps
 from metadata.ledger_pages import PageName
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState, decode_ledger, encode_ledger
@@ -181,6 +185,17 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
                 hold_kinds=("group", "mqtt_session", "subscription"),
             ),
         ),
+        encode_topic, decode_topic,
+    ),
+    "events": (
+        History(
+            [ClusterEvent(7, "takeover", "b", "", "a", "h:1", "why", 4, ("t",), 5, 9)],
+            {Server("broker", "b", "5f3a", "h:1")},
+        ),
+        encode_events, decode_events,
+    ),
+    "topic_unloaded_scheduled": (
+        replace(TOPIC, unloaded=UnloadedState(TOPIC.owner.epoch, 9, scheduled_bytes=7)),
         encode_topic, decode_topic,
     ),
     "topic_unloaded_offloaded": (

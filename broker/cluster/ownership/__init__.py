@@ -6,6 +6,7 @@
 - `placement`: restricts the brokers that may serve a namespace.
 - `topic_registry`: the topics that this broker has loaded.
 - `claims`: gives up this broker's ownership of topics, so that other brokers can load them.
+- `takeover_events`: records each takeover in the history of events.
 - `takeovers`: handles a topic that changes owners while its old owner may still be running.
 - `cut_off`: detects that other brokers can reach the metadata store but this one cannot.
 - `memory_ownership`: decides which broker serves a non-persistent topic.

@@ -275,7 +275,7 @@ def _of_topics(topics: Sequence[Topic]) -> dict[str, Value]:
         "producers": sum(len(one.publishing.producers) for one in topics),
         "pending_publish_bytes": sum(one.publishing.pending_bytes for one in topics),
         "blocked_topics": sum(one.log.managed.blocked_reason is not None for one in topics),
-        "stored_bytes": sum(one.log.managed.size_bytes for one in topics),
+        "stored_bytes": sum(one.log.storage_bytes for one in topics),
         "unfinished_transactions": sum(map(count_unfinished, topics)),
         "unstable_messages": sum(
             one.log.messages_between(one.log.stable_ordinal, one.log.end_ordinal) for one in topics

@@ -113,7 +113,7 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
         lambda one: one.quota.status().size_bytes,
     ),
     "topic_stored_bytes": _Sum(
-        "Bytes stored, counting one copy.", lambda one: one.log.managed.size_bytes
+        "Bytes stored, counting one copy.", lambda one: one.log.storage_bytes
     ),
     "topic_offloaded_bytes": _Sum(
         "The part of the stored bytes that the object store has.",
@@ -342,7 +342,7 @@ class TopicSnapshot:
             self._add(_UNATTENDED, labels, total - letters)
             self._add("topic_group_backlog_messages", labels, of_features.get(GROUP.code, 0))
             self._add("topic_backlog_bytes", labels, state.backlog_bytes)
-            self._add("topic_stored_bytes", labels, state.size_bytes)
+            self._add("topic_stored_bytes", labels, state.storage_bytes)
             self._add("topic_offloaded_bytes", labels, state.offloaded_bytes)
 
     def _add_kinds(self, labels: Labels, backlogs: Iterable[KindBacklog]) -> None:

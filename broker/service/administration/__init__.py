@@ -27,6 +27,8 @@ Modules, in reading order:
 - `diagnosis`: finds the problems of the cluster, for `magnetar doctor`
 - `cluster_view`: lists all topics with their figures, and the cluster's last hour
 - `inspection`, `local_inspection`: what each broker contributes to those four
+- `backlogs`: lists the subscriptions of all topics by backlog
+- `events`: lists the history of events
 - `suspended_expiry`: finds where expiry is suspended, for a diagnosis
 - `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
 - `store_check`: checks a broker's object store for a diagnosis

@@ -19,6 +19,7 @@ from broker.access.rules import (
 from broker.api.requests import SYSTEM
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
+from broker.service.administration.backlogs import BacklogListing
 from broker.service.administration.backups import BackupAdministration
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.clients.access import AccessAdministration
@@ -29,6 +30,7 @@ from broker.service.administration.definitions.importer import DefinitionsImport
 from broker.service.administration.definitions.services import Services
 from broker.service.administration.devices.routed import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
+from broker.service.administration.events import EventListing
 from broker.service.administration.failover import Failover
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import RoutedGroups
@@ -133,6 +135,7 @@ def administration_of(
         links.transport,
         clock,
         broker.parts.site.level,
+        broker.parts.events,
     )
     users = UserAdministration(
         store,
@@ -179,6 +182,8 @@ def administration_of(
         policies=PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
         members=members,
         placement=Placement(topics, cluster, members, broker.ledgers),
+        events=EventListing(store, broker.parts.events),
+        backlogs=BacklogListing(broker, routing),
         clusters=ClusterAdministration(store),
         sharing=sharing,
         failover=Failover(broker, tenants, users, topics.topics, sharing, links.transport),

@@ -114,11 +114,11 @@ class LocalInspection:
         broker, now_s = self._broker, self._clock.monotonic_s()
         me = broker.settings.broker_id
         if "://" in prefix:
-            found = _visible(filter(None, [broker.registry.get(prefix)]), "", broker.access)
+            found = visible(filter(None, [broker.registry.get(prefix)]), "", broker.access)
             return UsageReport([usage_of_loaded(one, me, now_s) async for one in found], True)
         await broker.inventory.settle()
-        listed = _visible(broker.inventory.topics(), prefix, broker.access)
-        loaded = _visible(broker.registry.all(), prefix, broker.access)
+        listed = visible(broker.inventory.topics(), prefix, broker.access)
+        loaded = visible(broker.registry.all(), prefix, broker.access)
         rows = [
             usage_of_loaded(one, me, now_s, with_queue=with_queues)
             async for one in loaded
@@ -144,16 +144,16 @@ class LocalInspection:
         now_ms = self._clock.wall_ms()
         ranked: list[tuple[tuple[int, int], Suspect]] = [
             (rank, one)
-            async for one in _visible(broker.registry.all(), "", broker.access)
+            async for one in visible(broker.registry.all(), "", broker.access)
             if not one.closing and (rank := _rank_of(one, now_ms))[0]
         ]
         ranked += [
             ((_BLOCKED, 0), one)
-            async for one in _visible(broker.registry.recent_failures(), "", broker.access)
+            async for one in visible(broker.registry.recent_failures(), "", broker.access)
         ]
         ranked += [
             ((_UNATTENDED, one.unloaded.backlog_messages), one)
-            async for one in _visible(broker.inventory.topics(), "", broker.access)
+            async for one in visible(broker.inventory.topics(), "", broker.access)
             if one.unloaded
             and (one.unloaded.backlogs or any(is_lagging(x, now_ms) for x in one.unloaded.holds))
             and not broker.registry.get(one.name)
@@ -173,7 +173,7 @@ class LocalInspection:
         found += await LocalDevices(self._broker).findings(topic, MAX_SUSPECTS)
         found += await self.groups.findings(topic, MAX_SUSPECTS)
         found += await self._of_queues(topic)
-        loaded = _visible(self._broker.registry.all(), "", self._broker.access)
+        loaded = visible(self._broker.registry.all(), "", self._broker.access)
         found += await local_transactions.findings_of(
             loaded, topic, self._clock.wall_ms(), MAX_SUSPECTS
         )
@@ -187,7 +187,7 @@ class LocalInspection:
     async def _of_queues(self, topic: str) -> list[Finding]:
         registry = self._broker.registry
         loaded = filter(None, [registry.get(topic)]) if topic else registry.all()
-        found = await self._queues.findings(_visible(loaded, "", self._broker.access), MAX_SUSPECTS)
+        found = await self._queues.findings(visible(loaded, "", self._broker.access), MAX_SUSPECTS)
         return [one for one in found if topic or one.severity != NOTE]
 
     async def _stats(self, topic: Suspect) -> TopicStats:
@@ -206,7 +206,7 @@ class LocalInspection:
         return topic_without_clients(stats)
 
 
-async def _visible(
+async def visible(
     topics: Iterable[Item], prefix: str, access: AccessControl
 ) -> AsyncIterator[Item]:
     """Yield the topics below `prefix` whose statistics the current principal may see."""

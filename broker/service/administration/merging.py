@@ -44,6 +44,7 @@ SUMMED: Final = (
 """The fields of `SubscriptionStats` that are summed."""
 _SUMMED_OF_TOPIC: Final = (
     "storage_bytes",
+    "scheduled_bytes",
     "state_bytes",
     "pending_publish_bytes",
     "waiting_producers",
@@ -70,7 +71,10 @@ def _sum_of_compactions(parts: Sequence[CompactionStats]) -> CompactionStats | N
 def _sum_of_offloads(partitions: Sequence[TopicStats]) -> OffloadStats | None:
     if not any(one.offload for one in partitions):
         return None
-    parts = [x.offload or OffloadStats(bookies_only_bytes=x.storage_bytes) for x in partitions]
+    parts = [
+        x.offload or OffloadStats(bookies_only_bytes=x.storage_bytes - x.scheduled_bytes)
+        for x in partitions
+    ]
     return OffloadStats(
         status=min((one.status for one in parts), key=_STATUSES.index),
         last_error=next((one.last_error for one in parts if one.last_error), ""),

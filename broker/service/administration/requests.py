@@ -19,6 +19,7 @@ from broker.features.transactions.router import TransactionRouter
 from broker.peers.sharing import Sharing
 from broker.schemas.confluent.subjects import SubjectContext
 from broker.schemas.registry import SchemaRegistry
+from broker.service.administration.backlogs import BacklogListing
 from broker.service.administration.backups import BackupAdministration
 from broker.service.administration.clients.access import AccessAdministration
 from broker.service.administration.clients.connections import ConnectionAdministration
@@ -27,6 +28,7 @@ from broker.service.administration.definitions.exporter import DefinitionsExport
 from broker.service.administration.definitions.importer import DefinitionsImporter
 from broker.service.administration.devices.routed import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
+from broker.service.administration.events import EventListing
 from broker.service.administration.failover import Failover
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import RoutedGroups
@@ -97,6 +99,8 @@ class AdministrationApi:
     trace: RoutedTrace
     cluster: ClusterView
     placement: Placement
+    events: EventListing
+    backlogs: BacklogListing
     diagnosis: Diagnosis
     schemas: SchemaRegistry
     subjects: SubjectContext

@@ -51,7 +51,6 @@ async def topic_stats(
     holds = await topic.backlogs.read_stats()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
-    fetched = Traffic() if topic.fetcher is None else topic.fetcher.traffic.read(now_s)
     return TopicStats(
         topic=topic.name,
         owner=owner,
@@ -59,10 +58,11 @@ async def topic_stats(
         created_ms=record.created_ms,
         terminated=record.terminated,
         incoming=topic.publishing.traffic.read(now_s),
-        outgoing=sum((one.outgoing for one in subscriptions), fetched),
+        outgoing=sum((counter.read(now_s) for counter in topic.outgoing_counters()), Traffic()),
         messages=await _stored_messages(topic),
         entries=log.entries,
-        storage_bytes=log.size_bytes,
+        storage_bytes=topic.log.storage_bytes,
+        scheduled_bytes=topic.log.scheduled_bytes,
         state_bytes=log.state.size_bytes,
         pending_publish_bytes=topic.publishing.pending_bytes,
         ledgers=tuple(
@@ -130,7 +130,8 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
     holds = [HoldStats(SUBSCRIPTION.code, *one) for one in state.backlogs[:SHOWN_HOLDS]]
     return TopicStats(
         topic,
-        storage_bytes=state.size_bytes,
+        storage_bytes=state.storage_bytes,
+        scheduled_bytes=state.scheduled_bytes,
         subscriptions=subscriptions,
         groups=tuple(GroupStats(*one) for one in sorted(unloaded_group_backlogs(state).items())),
         holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),

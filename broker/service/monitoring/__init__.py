@@ -1,6 +1,6 @@
 """What a broker keeps in memory for the console, `magnetar doctor` and the metrics.
 
-Nothing here loads a topic. Only `tenant_usage` writes to the metadata.
+Nothing here loads a topic. Only `tenant_usage` and `server_events` write to the metadata.
 
 - `inventory`: follows the records of this broker's share of all topics, loaded or not
 - `stored_states`: reads what features have stored in the unloaded ones
@@ -10,5 +10,6 @@ Nothing here loads a topic. Only `tenant_usage` writes to the metadata.
 - `topic_history`: the same hour for each topic, subscription and group
 - `topic_samples`: adds up these histories over partitions and brokers
 - `departures`: the brokers that have disappeared
+- `server_events`: records the brokers and bookies that join and leave
 - `ledger_census`: counts the ledgers that lack copies, and those on each bookie
 """

@@ -69,10 +69,10 @@ class BrokerHistory:
         async for name, state in in_turns([*self._inventory.unloaded()]):
             if self._registry.get(name) is None:
                 backlog += state.backlog_messages + sum(state.feature_backlogs.values())
-                size_bytes += state.size_bytes
+                size_bytes += state.storage_bytes
         async for topic in in_turns(topics):
             backlog += sum(one.messages for one in topic.holds.backlogs())
-            size_bytes += topic.log.managed.size_bytes
+            size_bytes += topic.log.storage_bytes
         incoming, outgoing, *latencies = self._counted({one.meters for one in topics})
         now_s = self._clock.monotonic_s()
         elapsed_s, self._sampled_s = max(now_s - self._sampled_s, 1.0), now_s

@@ -320,7 +320,9 @@ class TopicInventory:
         else:
             unloaded = record.unloaded if record.owner else UnloadedState(0)
             in_log = unloaded.size_bytes if unloaded else sum(x.size_bytes for x in record.ledgers)
-            runs = [*record.schedule_runs, record.compaction.run, *record.compaction.owed.runs]
+            in_runs = sum(run.size_bytes for run in record.schedule_runs)
+            in_log += max(in_runs, unloaded.scheduled_bytes if unloaded else 0)
+            runs = [record.compaction.run, *record.compaction.owed.runs]
             in_log += sum(one.size_bytes for one in record.retained.runs)
             stored_bytes = in_log + sum(one.size_bytes for one in runs if one is not None)
             topic = InventoryTopic(

@@ -70,12 +70,11 @@ def usage_of_loaded(
     subscriptions = topic.state.subscriptions
     redrive = subscriptions.get(REDRIVE)
     own, *of_features = topic.holds.backlogs()
-    traffic = [one.dispatcher.traffic for one in topic.subscriptions()]
-    traffic += [topic.fetcher.traffic] if topic.fetcher else []
+    traffic = topic.outgoing_counters()
     return TopicUsage(
         topic.name,
         loaded=True,
-        storage_bytes=topic.log.managed.size_bytes,
+        storage_bytes=topic.log.storage_bytes,
         store_only_bytes=topic.log.managed.record.store_only_bytes,
         backlog_messages=own.messages,
         feature_backlog_messages=sum(one.messages for one in of_features),
@@ -137,7 +136,7 @@ def usage_of_listed(topic: InventoryTopic) -> TopicUsage:
         return TopicUsage(topic.name, topic.partitions, known=topic.partitions > 0)
     return TopicUsage(
         topic.name,
-        storage_bytes=state.size_bytes,
+        storage_bytes=state.storage_bytes,
         store_only_bytes=state.store_only_bytes,
         backlog_messages=state.backlog_messages,
         dead_letters=sum(one.messages for one in state.backlogs if one.subscription == REDRIVE),

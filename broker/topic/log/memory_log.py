@@ -116,6 +116,9 @@ class MemorySchedule:
     def __init__(self) -> None:
         self.runs = NoRuns()
 
+    def bytes_of(self, ledger_id: LedgerId) -> int:
+        return 0
+
     def append(self, record: bytes, on_done: OnAppended) -> None:
         """Raise NotSupported. Publishing rejects delayed messages before they get here."""
         raise NotSupported("a non-persistent topic cannot delay messages")

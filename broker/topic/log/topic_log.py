@@ -149,6 +149,17 @@ class TopicLog:
         """Whether a message was appended. A new topic may begin with a gap."""
         return self.messages_between(0, self.next_ordinal) > 0
 
+    @property
+    def scheduled_bytes(self) -> int:
+        """The size of one copy of the ledgers of delayed messages."""
+        runs = self.managed.record.schedule_runs
+        return self.managed.schedule.size_bytes + sum(run.size_bytes for run in runs)
+
+    @property
+    def storage_bytes(self) -> int:
+        """The size that operators are shown: the log and the delayed messages."""
+        return self.managed.size_bytes + self.scheduled_bytes
+
     def messages_between(self, first: int, end: int) -> int:
         """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
         return self.managed.record.gaps.count(first, end)

@@ -133,6 +133,7 @@ class BacklogSummary:
             hold_kinds=tuple(sorted({one.kind.code for one in self._holds})),
             offloaded_bytes=log.managed.record.offloaded_bytes,
             store_only_bytes=log.managed.record.store_only_bytes,
+            scheduled_bytes=log.scheduled_bytes,
         )
 
     def _behind(self) -> list[_Behind]:

@@ -234,7 +234,7 @@ def _schedule(topic: Topic) -> list[LedgerSpace]:
             ledger_id=ledger_id,
             use=LedgerUse.SCHEDULE,
             entries=-1,
-            size_bytes=0,
+            size_bytes=topic.log.managed.schedule.bytes_of(ledger_id),
             first_ordinal=0,
             last_append_ms=0,
             held_by=in_use,

@@ -17,7 +17,7 @@ Modules:
 - `connections`, `connection_values`: the connections of clients.
 - `devices`, `device_values`: MQTT sessions and retained messages.
 - `topics`, `placement_values`: topics, and the bookies that store them.
-- `subscriptions`: subscriptions and their backlogs.
+- `subscriptions`, `backlog_values`: subscriptions and their backlogs.
 - `groups`, `group_values`: Kafka's consumer groups and share groups.
 - `messages`: looks up, searches and traces messages.
 - `schedule`: delayed messages.
@@ -25,7 +25,7 @@ Modules:
 - `schemas`, `schema_values`: the schemas of topics, and Confluent's subjects.
 - `exchanges`, `queues`: exchanges, bindings and queues. `topology_pages` reads their lists.
 - `definitions`: reads the entries and users of RabbitMQ's definitions.
-- `cluster`: the brokers and bookies of this cluster.
+- `cluster`, `event_values`: the brokers, bookies and events of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 - `backups`, `backup_values`: backups of the whole cluster.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from magnetar.admin.access import Access
 from magnetar.admin.acls import Acls
 from magnetar.admin.backups import Backups
-from magnetar.admin.cluster import Bookies, Brokers
+from magnetar.admin.cluster import Bookies, Brokers, Events
 from magnetar.admin.clusters import Clusters
 from magnetar.admin.codec import read
 from magnetar.admin.connections import Connections
@@ -60,6 +60,7 @@ class Admin:
         schemas: The schemas of topics.
         exchanges: Exchanges and their bindings.
         queues: Queues.
+        events: The history of this cluster.
         brokers: The brokers of this cluster.
         bookies: The bookies of this cluster.
         ledgers: Ledgers that are missing from the metadata after a backup was restored.
@@ -87,6 +88,7 @@ class Admin:
         self.schemas = Schemas(transport)
         self.exchanges = Exchanges(transport)
         self.queues = Queues(transport)
+        self.events = Events(transport)
         self.brokers = Brokers(transport)
         self.bookies = Bookies(transport)
         self.ledgers = Ledgers(transport)

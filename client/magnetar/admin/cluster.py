@@ -1,10 +1,12 @@
-"""The brokers and bookies of the cluster."""
+"""The brokers, bookies and events of the cluster."""
 
 from __future__ import annotations
 
 import asyncio
 
-from magnetar.admin.codec import read
+from magnetar.admin.codec import page_message, read
+from magnetar.admin.event_values import EventList
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import BookieInfo, BrokerInfo, BrokerLoad
 from magnetar.errors import OperationTimeout
@@ -99,3 +101,29 @@ class Bookies:
         request = pb.ListBookiesRequest(with_usage=with_usage)
         reply = await invoke(self._transport, "ListBookies", request, pb.ListBookiesReply)
         return tuple(read(BookieInfo, one) for one in reply.bookies)
+
+
+class Events:
+    """Reads the cluster's history, as `client.admin.events`."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    async def list(self, *, page: PageRequest | None = None) -> EventList:
+        """List servers that came and went, takeovers, repairs and failovers.
+
+        An event appears about a second after it was noticed.
+
+        Args:
+            page: The events to return. It searches the kind, the text and the examples, and sorts
+                by `time`, `kind` or `subject`. By default, the newest come first.
+
+        Returns:
+            One page of the history.
+
+        Raises:
+            Unauthorized: The caller is no superuser.
+            NotSupported: The cluster has no history yet, because it has brokers of release 0.4.
+        """
+        request = pb.ListEventsRequest(page=page_message(page or PageRequest()))
+        return read(EventList, await invoke(self._transport, "ListEvents", request, pb.EventsReply))

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from magnetar.admin.codec import id_message, id_of, read, where_message
+from magnetar.admin.backlog_values import BacklogList
+from magnetar.admin.codec import id_message, id_of, page_message, read, where_message
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.admin.topics import MAX_UINT64, count, full
 from magnetar.admin.transport import Transport, invoke
@@ -61,6 +63,28 @@ class Subscriptions:
         request = pb.TopicRequest(topic=full(topic))
         reply = await invoke(self._transport, "ListSubscriptions", request, pb.NamesReply)
         return tuple(reply.names)
+
+    async def backlogs(
+        self, *, tenant: str = "", namespace: str = "", page: PageRequest | None = None
+    ) -> BacklogList:
+        """List the subscriptions that have a backlog, without loading any topic.
+
+        It covers the topics whose statistics the caller may see.
+
+        Args:
+            tenant: Only those of this tenant.
+            namespace: Only those of this namespace, as tenant/namespace.
+            page: The rows to return. It searches the names, and sorts by `topic`, `subscription`,
+                `backlog` or `consumers`. By default, the largest backlog comes first.
+
+        Returns:
+            One page of the list.
+        """
+        request = pb.ListBacklogsRequest(
+            tenant=tenant, namespace=namespace, page=page_message(page or PageRequest())
+        )
+        reply = await invoke(self._transport, "ListBacklogs", request, pb.BacklogsReply)
+        return read(BacklogList, reply)
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         """Return the statistics of a subscription.

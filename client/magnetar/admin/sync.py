@@ -12,6 +12,7 @@ from magnetar.admin.acls import Acls as AsyncAcls
 from magnetar.admin.backups import Backups as AsyncBackups
 from magnetar.admin.cluster import Bookies as AsyncBookies
 from magnetar.admin.cluster import Brokers as AsyncBrokers
+from magnetar.admin.cluster import Events as AsyncEvents
 from magnetar.admin.clusters import Clusters as AsyncClusters
 from magnetar.admin.connections import Connections as AsyncConnections
 from magnetar.admin.devices import Devices as AsyncDevices
@@ -207,6 +208,7 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
 
     create = _blocking(AsyncSubscriptions.create)
     list = _blocking(AsyncSubscriptions.list)
+    backlogs = _blocking(AsyncSubscriptions.backlogs)
     stats = _blocking(AsyncSubscriptions.stats)
     delete = _blocking(AsyncSubscriptions.delete)
     seek = _blocking(AsyncSubscriptions.seek)
@@ -313,6 +315,12 @@ class Bookies(_Blocking[AsyncBookies]):
     list = _blocking(AsyncBookies.list)
 
 
+class Events(_Blocking[AsyncEvents]):
+    """The blocking version of `magnetar.admin.cluster.Events`."""
+
+    list = _blocking(AsyncEvents.list)
+
+
 class Ledgers(_Blocking[AsyncLedgers]):
     """The blocking version of `magnetar.admin.ledgers.Ledgers`."""
 
@@ -359,6 +367,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.schemas = Schemas(admin.schemas, run)
         self.exchanges = Exchanges(admin.exchanges, run)
         self.queues = Queues(admin.queues, run)
+        self.events = Events(admin.events, run)
         self.brokers = Brokers(admin.brokers, run)
         self.bookies = Bookies(admin.bookies, run)
         self.ledgers = Ledgers(admin.ledgers, run)

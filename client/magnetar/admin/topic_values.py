@@ -584,10 +584,10 @@ class TopicStats:
         created_ms: The creation time, in milliseconds since the epoch.
         terminated: Whether the topic no longer accepts messages.
         incoming: The traffic from producers.
-        outgoing: The traffic to the consumers of all subscriptions, groups and MQTT sessions.
+        outgoing: The traffic to readers, subscriptions, groups and MQTT sessions.
         messages: The number of stored messages, or -1 if it is currently unknown.
         entries: The number of stored entries. Each entry is a batch of messages.
-        storage_bytes: The size of one copy of the stored entries, including offloaded ones.
+        storage_bytes: The size of one copy of the messages, including offloaded and delayed ones.
         state_bytes: The size of the open state ledger, which holds cursors and deduplication state.
         pending_publish_bytes: The size of the messages that were received but are not yet stored.
         ledgers: The ledgers of the topic's log.
@@ -625,6 +625,7 @@ class TopicStats:
             per partition.
         offload: The state of offloading. None if the topic has no offloaded ledger, no offload
             threshold and no unfinished request.
+        scheduled_bytes: The part of `storage_bytes` in the ledgers of delayed messages.
     """
 
     topic: str
@@ -663,6 +664,7 @@ class TopicStats:
     publishers: ConnectionList | None = None
     duplicates: tuple[DuplicateStats, ...] = ()
     offload: OffloadStats | None = None
+    scheduled_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

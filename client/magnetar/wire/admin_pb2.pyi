@@ -4561,6 +4561,7 @@ class TopicStats(_message.Message):
     HOLDS_FIELD_NUMBER: _builtins.int
     PUBLISHERS_FIELD_NUMBER: _builtins.int
     DUPLICATES_FIELD_NUMBER: _builtins.int
+    SCHEDULED_BYTES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -4591,6 +4592,8 @@ class TopicStats(_message.Message):
     """In a partition that a resize has removed, why it is not deleted yet."""
     queue: _builtins.str
     """The name of the queue that the subscription "queue" belongs to."""
+    scheduled_bytes: _builtins.int
+    """The part of storage_bytes in the ledgers of delayed messages."""
     @_builtins.property
     def incoming(self) -> Global___Traffic: ...
     @_builtins.property
@@ -4682,10 +4685,11 @@ class TopicStats(_message.Message):
         holds: _abc.Iterable[Global___HoldStats] | None = ...,
         publishers: Global___ConnectionList | None = ...,
         duplicates: _abc.Iterable[Global___DuplicateStats] | None = ...,
+        scheduled_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "offload", b"offload", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "offload", b"offload", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "offload", b"offload", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_bytes", b"scheduled_bytes", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5377,9 +5381,105 @@ class TopicPlacementReply(_message.Message):
 Global___TopicPlacementReply: _TypeAlias = TopicPlacementReply  # noqa: Y015
 
 @_typing.final
-class MessageIdData(_message.Message):
+class ListBacklogsRequest(_message.Message):
     """--- subscriptions"""
 
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TENANT_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    tenant: _builtins.str
+    namespace: _builtins.str
+    forwarded: _builtins.bool
+    """The reply then has this broker's rows, one for each partition."""
+    @_builtins.property
+    def page(self) -> Global___PageRequest: ...
+    def __init__(
+        self,
+        *,
+        tenant: _builtins.str = ...,
+        namespace: _builtins.str = ...,
+        page: Global___PageRequest | None = ...,
+        forwarded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "namespace", b"namespace", "page", b"page", "tenant", b"tenant"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListBacklogsRequest: _TypeAlias = ListBacklogsRequest  # noqa: Y015
+
+@_typing.final
+class SubscriptionBacklog(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    UNACKNOWLEDGED_MESSAGES_FIELD_NUMBER: _builtins.int
+    CONSUMERS_FIELD_NUMBER: _builtins.int
+    LOADED_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    subscription: _builtins.str
+    member: _builtins.str
+    """Set in a broadcast group."""
+    backlog_messages: _builtins.int
+    unacknowledged_messages: _builtins.int
+    consumers: _builtins.int
+    loaded: _builtins.bool
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        subscription: _builtins.str = ...,
+        member: _builtins.str = ...,
+        backlog_messages: _builtins.int = ...,
+        unacknowledged_messages: _builtins.int = ...,
+        consumers: _builtins.int = ...,
+        loaded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "loaded", b"loaded", "member", b"member", "subscription", b"subscription", "topic", b"topic", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SubscriptionBacklog: _TypeAlias = SubscriptionBacklog  # noqa: Y015
+
+@_typing.final
+class BacklogsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionBacklog]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        subscriptions: _abc.Iterable[Global___SubscriptionBacklog] | None = ...,
+        page: Global___PageInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page", "subscriptions", b"subscriptions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BacklogsReply: _TypeAlias = BacklogsReply  # noqa: Y015
+
+@_typing.final
+class MessageIdData(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PARTITION_FIELD_NUMBER: _builtins.int
@@ -9519,6 +9619,108 @@ class ListBookiesReply(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ListBookiesReply: _TypeAlias = ListBookiesReply  # noqa: Y015
+
+@_typing.final
+class ListEventsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def page(self) -> Global___PageRequest: ...
+    def __init__(
+        self,
+        *,
+        page: Global___PageRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListEventsRequest: _TypeAlias = ListEventsRequest  # noqa: Y015
+
+@_typing.final
+class ClusterEvent(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    TEXT_FIELD_NUMBER: _builtins.int
+    FORMER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    COUNT_FIELD_NUMBER: _builtins.int
+    EXAMPLES_FIELD_NUMBER: _builtins.int
+    DURATION_MS_FIELD_NUMBER: _builtins.int
+    LAST_MS_FIELD_NUMBER: _builtins.int
+    time_ms: _builtins.int
+    kind: _builtins.str
+    subject: _builtins.str
+    """A broker, a bookie or a cluster."""
+    text: _builtins.str
+    former: _builtins.str
+    """What the subject has replaced."""
+    address: _builtins.str
+    reason: _builtins.str
+    count: _builtins.int
+    """The number of topics or ledgers."""
+    duration_ms: _builtins.int
+    """The longest time that one of them took."""
+    last_ms: _builtins.int
+    @_builtins.property
+    def examples(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        time_ms: _builtins.int = ...,
+        kind: _builtins.str = ...,
+        subject: _builtins.str = ...,
+        text: _builtins.str = ...,
+        former: _builtins.str = ...,
+        address: _builtins.str = ...,
+        reason: _builtins.str = ...,
+        count: _builtins.int = ...,
+        examples: _abc.Iterable[_builtins.str] | None = ...,
+        duration_ms: _builtins.int = ...,
+        last_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "count", b"count", "duration_ms", b"duration_ms", "examples", b"examples", "former", b"former", "kind", b"kind", "last_ms", b"last_ms", "reason", b"reason", "subject", b"subject", "text", b"text", "time_ms", b"time_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterEvent: _TypeAlias = ClusterEvent  # noqa: Y015
+
+@_typing.final
+class EventsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterEvent]: ...
+    @_builtins.property
+    def page(self) -> Global___PageInfo: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        events: _abc.Iterable[Global___ClusterEvent] | None = ...,
+        page: Global___PageInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "page", b"page"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "events", b"events", "page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EventsReply: _TypeAlias = EventsReply  # noqa: Y015
 
 @_typing.final
 class BackupsRequest(_message.Message):

@@ -404,6 +404,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
                 _registered_method=True)
+        self.ListBacklogs = channel.unary_unary(
+                '/magnetar.v1.Admin/ListBacklogs',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBacklogsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.BacklogsReply.FromString,
+                _registered_method=True)
         self.SubscriptionStats = channel.unary_unary(
                 '/magnetar.v1.Admin/SubscriptionStats',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
@@ -833,6 +838,11 @@ class AdminStub(object):
                 '/magnetar.v1.Admin/ListBookies',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesReply.FromString,
+                _registered_method=True)
+        self.ListEvents = channel.unary_unary(
+                '/magnetar.v1.Admin/ListEvents',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ListEventsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.EventsReply.FromString,
                 _registered_method=True)
         self.ListUnclaimed = channel.unary_unary(
                 '/magnetar.v1.Admin/ListUnclaimed',
@@ -1355,6 +1365,13 @@ class AdminServicer(object):
 
     def ListSubscriptions(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListBacklogs(self, request, context):
+        """Lists the subscriptions that have a backlog, without loading topics.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -1925,6 +1942,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListEvents(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListUnclaimed(self, request, context):
         """Lists the ledgers that bookies store but that metadata restored from a backup does not list.
         """
@@ -2368,6 +2391,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.SerializeToString,
             ),
+            'ListBacklogs': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListBacklogs,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBacklogsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.BacklogsReply.SerializeToString,
+            ),
             'SubscriptionStats': grpc.unary_unary_rpc_method_handler(
                     servicer.SubscriptionStats,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.FromString,
@@ -2797,6 +2825,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListBookies,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ListBookiesReply.SerializeToString,
+            ),
+            'ListEvents': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListEvents,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ListEventsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.EventsReply.SerializeToString,
             ),
             'ListUnclaimed': grpc.unary_unary_rpc_method_handler(
                     servicer.ListUnclaimed,
@@ -4852,6 +4885,33 @@ class Admin(object):
             '/magnetar.v1.Admin/ListSubscriptions',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListBacklogs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListBacklogs',
+            magnetar_dot_wire_dot_admin__pb2.ListBacklogsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.BacklogsReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -7174,6 +7234,33 @@ class Admin(object):
             '/magnetar.v1.Admin/ListBookies',
             magnetar_dot_wire_dot_admin__pb2.ListBookiesRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ListBookiesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListEvents(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ListEvents',
+            magnetar_dot_wire_dot_admin__pb2.ListEventsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.EventsReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -130,6 +130,8 @@ class AdminStub:
     """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]
     ListSubscriptions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]
+    ListBacklogs: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBacklogsRequest, _admin_pb2.BacklogsReply]
+    """Lists the subscriptions that have a backlog, without loading topics."""
     SubscriptionStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]
     DeleteSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteSubscriptionRequest, _admin_pb2.DoneReply]
     SubscribePattern: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.SubscribePatternReply]
@@ -269,6 +271,7 @@ class AdminStub:
     AbortTransaction: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AbortTransactionRequest, _admin_pb2.DoneReply]
     """Aborts an open transaction at its coordinator, or rolls back a half message."""
     ListBookies: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]
+    ListEvents: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.EventsReply]
     ListUnclaimed: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]
@@ -383,6 +386,8 @@ class AdminAsyncStub(AdminStub):
     """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListSubscriptions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
+    ListBacklogs: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBacklogsRequest, _admin_pb2.BacklogsReply]  # type: ignore[assignment]
+    """Lists the subscriptions that have a backlog, without loading topics."""
     SubscriptionStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]  # type: ignore[assignment]
     DeleteSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     SubscribePattern: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriberRequest, _admin_pb2.SubscribePatternReply]  # type: ignore[assignment]
@@ -522,6 +527,7 @@ class AdminAsyncStub(AdminStub):
     AbortTransaction: _aio.UnaryUnaryMultiCallable[_admin_pb2.AbortTransactionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Aborts an open transaction at its coordinator, or rolls back a half message."""
     ListBookies: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBookiesRequest, _admin_pb2.ListBookiesReply]  # type: ignore[assignment]
+    ListEvents: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListEventsRequest, _admin_pb2.EventsReply]  # type: ignore[assignment]
     ListUnclaimed: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListUnclaimedRequest, _admin_pb2.ListUnclaimedReply]  # type: ignore[assignment]
     """Lists the ledgers that bookies store but that metadata restored from a backup does not list."""
     AdoptLedgers: _aio.UnaryUnaryMultiCallable[_admin_pb2.AdoptLedgersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
@@ -1077,6 +1083,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.TopicRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListBacklogs(
+        self,
+        request: _admin_pb2.ListBacklogsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.BacklogsReply, _abc.Awaitable[_admin_pb2.BacklogsReply]]:
+        """Lists the subscriptions that have a backlog, without loading topics."""
 
     @_abc_1.abstractmethod
     def SubscriptionStats(
@@ -1732,6 +1746,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ListBookiesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ListBookiesReply, _abc.Awaitable[_admin_pb2.ListBookiesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ListEvents(
+        self,
+        request: _admin_pb2.ListEventsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.EventsReply, _abc.Awaitable[_admin_pb2.EventsReply]]: ...
 
     @_abc_1.abstractmethod
     def ListUnclaimed(

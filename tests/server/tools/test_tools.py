@@ -17,6 +17,7 @@ from metadata.unclaimed_ledgers import UnclaimedLedgers
 from server.tools.decommission import decommission
 from server.tools.fsck import Finding, fsck
 from server.tools.health import health
+from server.tools.ledgers import inspect
 from tests.ledger.cluster import TOPIC, cluster
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
 
@@ -163,3 +164,9 @@ async def test_health_blames_a_bookie_that_no_broker_can_connect_to(world, parts
         "bookie a does not respond to any broker",
         "broker b1 cannot connect to these bookies: b",
     ]
+
+
+async def test_inspect_counts_the_last_entry_of_an_open_ledger(world, parts):
+    ledger = await written(world, close=False)
+
+    assert (await inspect(parts, ledger.ledger_id)).entries == len(entries_on(world, "a", ledger))

@@ -19,11 +19,12 @@ from broker.protocols.http.rest.models import (
     Model,
     Page,
 )
-from broker.protocols.http.rest.paging import Listed, page_of
+from broker.protocols.http.rest.paging import Listed, PageQuery, page_of
 from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from broker.protocols.http.rest.statistics import Details, Topic, topic_statistics
 from broker.protocols.http.rest.urls import urls_of
 from magnetar import __version__
+from magnetar.admin.event_values import EventList
 from magnetar.admin.values import BookieInfo
 from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNotFound
 from magnetar.setting import values_of
@@ -156,6 +157,12 @@ async def _bookies(call: Call) -> Bookies:
 async def _bookie_usage(call: Call) -> list[BookieInfo]:
     """List all bookies with their addresses, ledgers and space."""
     return await call.administration.cluster.bookie_usage()
+
+
+@ROUTES.add("GET", "/admin/v2/events", "cluster.state", query=PageQuery)
+async def _events(call: Call) -> EventList:
+    """List servers that came and went, takeovers, repairs and failovers, newest first."""
+    return await call.administration.events.list(call.query.request())
 
 
 @ROUTES.add(

@@ -261,7 +261,7 @@ def internal_statistics(
     """Convert a topic's storage statistics. `last` is the position of its newest entry."""
     return Internal(
         number_of_entries=found.entries,
-        total_size=found.storage_bytes,
+        total_size=found.storage_bytes - found.scheduled_bytes,
         current_ledger_size=found.ledgers[-1].size_bytes if found.ledgers else 0,
         last_confirmed_entry=f"{last.ledger_id}:{last.entry_id}",
         state="Terminated" if found.terminated else "LedgerOpened",

@@ -9,10 +9,11 @@ from aiohttp import web
 
 from broker.protocols.http.rest.messages import message_response, place_of
 from broker.protocols.http.rest.models import Force, Model, Page, Position, ResetPosition
-from broker.protocols.http.rest.paging import Listed, page_of
+from broker.protocols.http.rest.paging import Listed, ScopedQuery, page_of
 from broker.protocols.http.rest.route import BYTES, Call, RouteTable
 from broker.service.administration.interface import SubscriptionOperations
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
+from magnetar.admin.backlog_values import BacklogList
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
 
@@ -133,3 +134,10 @@ async def _peek(call: Call) -> web.Response:
             f" {call.path['subscription']} on {call.topic}"
         )
     return message_response(found[number - 1])
+
+
+@ROUTES.add("GET", "/admin/v2/backlogs", "cluster.diagnose", query=ScopedQuery)
+async def _backlogs(call: Call) -> BacklogList:
+    """List the subscriptions that have a backlog, largest first, without loading topics."""
+    query = call.query
+    return await call.administration.backlogs.list(query.tenant, query.namespace, query.request())

@@ -1,4 +1,4 @@
-"""The gRPC handlers for tenants, namespaces, policies, brokers and bookies."""
+"""The gRPC handlers for tenants, namespaces, policies, brokers, bookies and events."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from broker.service.administration.listing import split_namespace
 from broker.service.administration.requests import AdministrationApi
-from magnetar.admin.codec import fill, policy_message, policy_of
+from magnetar.admin.codec import fill, page_of, policy_message, policy_of
 from magnetar.admin.values import PolicyValue
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName
@@ -20,6 +20,7 @@ class TenantCalls:
         self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
         self._cluster = administration.cluster
+        self._events = administration.events
         self._members = administration.members
 
     async def CreateTenant(self, request: pb.CreateTenantRequest, reply: pb.TenantReply) -> None:
@@ -119,6 +120,9 @@ class TenantCalls:
         list_bookies = self._cluster.bookie_usage if request.with_usage else self._members.bookies
         for bookie in await list_bookies():
             fill(reply.bookies.add(), bookie)
+
+    async def ListEvents(self, request: pb.ListEventsRequest, reply: pb.EventsReply) -> None:
+        fill(reply, await self._events.list(page_of(request.page)))
 
 
 def _level(

@@ -6,7 +6,7 @@ from typing import Protocol
 
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.routing import OwnerAdministration
-from magnetar.admin.codec import fill, id_message, id_of, scheduled_id_of, where_of
+from magnetar.admin.codec import fill, id_message, id_of, page_of, scheduled_id_of, where_of
 from magnetar.admin.placement_values import MAX_LEDGERS
 from magnetar.admin.schedule import OUTCOME
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -30,6 +30,7 @@ class TopicCalls:
         self._topics = administration.topics
         self._here: OwnerAdministration = administration.here
         self._placement = administration.placement
+        self._backlogs = administration.backlogs
         self._clock = administration.clock
         self._subscribing = administration.subscribing
         self._patterns = administration.patterns
@@ -125,6 +126,12 @@ class TopicCalls:
         fill(reply.placement, placement)
 
     # --- subscriptions
+
+    async def ListBacklogs(self, request: pb.ListBacklogsRequest, reply: pb.BacklogsReply) -> None:
+        found = await self._backlogs.list(
+            request.tenant, request.namespace, page_of(request.page), only_here=request.forwarded
+        )
+        fill(reply, found)
 
     async def CreateSubscription(
         self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply

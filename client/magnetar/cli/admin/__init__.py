@@ -19,6 +19,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `schema_files`: reads the files that `schemas` uploads.
 - `transactions`: the open transactions of all protocols.
 - `topic_report`: prints statistics as text.
+- `events`: the history of this cluster.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.

@@ -11,6 +11,7 @@ from magnetar.cli.admin import (
     clusters,
     connections,
     devices,
+    events,
     exchanges,
     groups,
     ledgers,
@@ -49,5 +50,6 @@ app.add_typer(exchanges.app, name="exchanges")
 app.add_typer(queues.app, name="queues")
 app.add_typer(cluster.brokers, name="brokers")
 app.add_typer(cluster.bookies, name="bookies")
+app.add_typer(events.app, name="events")
 app.add_typer(clusters.app, name="clusters")
 app.add_typer(ledgers.app, name="ledgers")

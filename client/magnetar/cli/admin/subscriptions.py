@@ -9,6 +9,7 @@ import typer
 from magnetar.cli.admin.arguments import (
     IfNotExists,
     Member,
+    NamespaceOption,
     Subscription,
     Yes,
     administration,
@@ -16,6 +17,7 @@ from magnetar.cli.admin.arguments import (
     creating,
 )
 from magnetar.cli.admin.messages import show
+from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.seeking import seek_and_describe
 from magnetar.cli.admin.topic_report import report_subscription
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -27,6 +29,7 @@ from magnetar.cli.printing import (
     dump,
     names,
     report_change,
+    table,
     warn_if_stopped_early,
 )
 from magnetar.quantity import SPAN_EXAMPLES
@@ -87,6 +90,45 @@ def list_subscriptions(
     """List the subscriptions of a topic."""
     with administration(url) as admin:
         names(admin.subscriptions.list(topic), output, "no subscriptions")
+
+
+@app.command()
+@with_json_switch
+def backlogs(
+    tenant: Annotated[str, typer.Option(help="Only those of this tenant.")] = "",
+    namespace: NamespaceOption = "",
+    search: Search = "",
+    sort: Sort = "-backlog",
+    offset: Offset = 0,
+    limit: Limit = 100,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """List the subscriptions of all topics that have a backlog, largest first.
+
+    No topic is loaded for this. Sort by topic, subscription, backlog or consumers.
+    """
+    from magnetar.admin.pages import PageRequest
+
+    page = PageRequest(search=search, sort=sort, offset=offset, limit=limit)
+    with administration(url) as admin:
+        found = admin.subscriptions.backlogs(tenant=tenant, namespace=namespace, page=page)
+    if output.structured:
+        dump(output, found)
+        return
+    rows = [
+        {
+            "topic": row.topic.removeprefix("persistent://"),
+            "subscription": row.subscription,
+            "backlog": row.backlog_messages,
+            "unacknowledged": row.unacknowledged_messages,
+            "consumers": row.consumers,
+            "member": row.member,
+        }
+        for row in found.subscriptions
+    ]
+    table(rows, "no backlogs")
+    note_on(found.page, offset, len(rows))
 
 
 @app.command()

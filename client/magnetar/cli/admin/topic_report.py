@@ -39,7 +39,7 @@ def report(stats: TopicStats) -> None:
             "in": _traffic(stats.incoming),
             "out": _traffic(stats.outgoing),
             "kept messages": "unknown" if stats.messages < 0 else stats.messages,
-            "storage": f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}",
+            "storage": _storage(stats),
             "backlog": sum(one.backlog_messages for one in rows),
             "compaction": _compaction(stats),
             "offloading": _offloading(stats),
@@ -64,6 +64,13 @@ def report(stats: TopicStats) -> None:
                 line(f"{one.name} is blocked: {reason.text}")
     _report_replication(stats)
     _report_partitions(stats)
+
+
+def _storage(stats: TopicStats) -> str:
+    text = f"{size(stats.storage_bytes)} in {counted(len(stats.ledgers), 'ledger')}"
+    if stats.scheduled_bytes:
+        text += f" and in those of delayed messages, which take {size(stats.scheduled_bytes)}"
+    return text
 
 
 def _report_producers(stats: TopicStats) -> None:

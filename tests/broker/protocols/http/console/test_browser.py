@@ -212,7 +212,7 @@ async def test_the_other_pages_are_accessible_in_the_dark_on_a_phone(
     await world.publish(topic, "a", "b")
     await user.browser.look(390, 800, "dark")
     await user.sign_in(world, "root")
-    for page in ("servers", "replication", "topics", "topic", "storage", "subscription"):
+    for page in ("servers", "events", "replication", "topics", "topic", "storage", "subscription"):
         await user.browser.open(world.consoles[0] + url(page, topic=topic, subscription="billing"))
         await user.sees("Signed in as root", "//header")
         assert await user.browser.run("return document.documentElement.scrollWidth") <= 390

@@ -1,0 +1,24 @@
+"""The history of events."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from broker.protocols.http.console.listing import Listing
+from broker.protocols.http.console.page import Action, Call, Page, Values
+from broker.service.administration.events import COLUMNS, NEWEST_FIRST
+from broker.service.administration.paging import Rows
+from magnetar.admin.event_values import ClusterEvent
+from magnetar.admin.pages import PageRequest
+
+
+async def _events(call: Call) -> Values:
+    async def fetch(page: PageRequest) -> Rows[ClusterEvent]:
+        found = await call.administration.events.list(page)
+        return Rows(found.events, found.page)
+
+    return {"events": await Listing.fetched("events", fetch, call.query, COLUMNS, NEWEST_FIRST)}
+
+
+PAGES: Final = (Page("events", "cluster.state", _events),)
+ACTIONS: Final[tuple[Action, ...]] = ()

@@ -1,0 +1,47 @@
+"""Lists the cluster's history of events."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from broker.service.administration.paging import Columns
+from magnetar.admin.event_values import ClusterEvent, EventList
+from magnetar.admin.pages import PageRequest
+from magnetar.errors import NotFound, NotSupported
+from metadata import paths
+from metadata.event_recorder import EventRecorder
+from metadata.events import decode_history, describe, identity_of
+from metadata.store import MetadataStore
+
+NEWEST_FIRST: Final = "-time"
+COLUMNS: Final = Columns[ClusterEvent](
+    lambda event: " ".join((event.kind, event.text, *event.examples)),
+    {
+        # A server that restarts can leave and join in the same millisecond.
+        "time": lambda event: (event.time_ms, not event.kind.endswith("_left"), identity_of(event)),
+        "kind": lambda event: event.kind,
+        "subject": lambda event: event.subject,
+    },
+)
+
+
+class EventListing:
+    """Events name the topics of all tenants, so only superusers may list them."""
+
+    def __init__(self, store: MetadataStore, recorder: EventRecorder) -> None:
+        self._store = store
+        self._recorder = recorder
+
+    async def list(self, page: PageRequest) -> EventList:
+        try:
+            stored = decode_history((await self._store.get(paths.EVENTS)).value).events
+        except NotFound:
+            if not self._recorder.may_create():
+                raise NotSupported(
+                    "the history of events begins ten minutes after all brokers were upgraded from"
+                    " release 0.4; until then, see the logs of the upgraded servers"
+                ) from None
+            stored = []
+        events = [replace(event, text=describe(event)) for event in stored]
+        return EventList(*COLUMNS.page_of(events, replace(page, sort=page.sort or NEWEST_FIRST)))
