@@ -114,7 +114,10 @@ def test_what_generated_code_refuses_is_not_installed() -> None:
 
     allowed = _requirements(REPOSITORY / "pyproject.toml")
 
-    assert allowed["protobuf"].startswith(f">={'.'.join(protobuf.groups())},")
+    lowest = re.match(r">=(\d+)\.(\d+)\.(\d+),", allowed["protobuf"])
+    assert lowest is not None
+    assert lowest.groups()[:2] == protobuf.groups()[:2]
+    assert int(lowest[3]) >= int(protobuf[3])  # 5.29.0 was withdrawn
     assert allowed["grpcio"].startswith(f">={grpcio[1]},")
 
 

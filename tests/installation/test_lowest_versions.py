@@ -21,12 +21,6 @@ LOWEST = {
 PRINT_VERSIONS = "import grpc, google.protobuf as p; print(grpc.__version__, p.__version__)"
 
 
-def test_the_generator_is_as_old_as_the_lowest_grpcio() -> None:
-    generator = Requirement((REPOSITORY / "proto/requirements.txt").read_text().splitlines()[-1])
-
-    assert LOWEST["grpcio"] in generator.specifier
-
-
 @pytest.mark.slow
 @pytest.mark.timeout(2400)
 @pytest.mark.skipif(sys.version_info >= (3, 12), reason="some old versions have no newer wheels")

@@ -42,6 +42,7 @@ class Channels:
         self._credentials: grpc.ChannelCredentials | None = None
         self._by_address: dict[str, list[grpc.aio.Channel]] = {}
         self._calls: Counter[grpc.aio.Channel] = Counter()
+        self._streams: dict[Any, grpc.aio.Channel] = {}
         self._closing: set[asyncio.Task[None]] = set()
         self._certificate = b""
         self._file_versions: object = None
@@ -100,6 +101,7 @@ class Channels:
         """
         use_grpc(self)
         _open.add(self)
+        logging.getLogger("asyncio").addFilter(_is_no_spurious_wakeup)
         proxy = os.environ.get(PROXY_VARIABLE)
         options = through_proxy(proxy) if proxy else CLIENT_OPTIONS
         with for_grpc(grpc):
@@ -173,8 +175,19 @@ class Channels:
         Returns `call`.
         """
         self._calls[channel] += 1
-        call.add_done_callback(lambda _: self._ended(channel))
+        self._streams[call] = channel
+        call.add_done_callback(self._stream_ended)
         return call
+
+    def _stream_ended(self, call: Any) -> None:
+        self._ended(self._streams.pop(call))
+
+    async def _close(self, channel: grpc.aio.Channel) -> None:
+        # Older releases of grpcio leave the streams of a closed channel running.
+        if self._calls[channel]:
+            for call in [call for call, used in self._streams.items() if used is channel]:
+                call.cancel()
+        await channel.close()
 
     def _ended(self, channel: grpc.aio.Channel) -> None:
         self._calls[channel] -= 1
@@ -193,7 +206,7 @@ class Channels:
 
     def close_soon(self, channel: grpc.aio.Channel) -> None:
         """Close the channel and its streams in the background."""
-        task = asyncio.get_running_loop().create_task(channel.close())
+        task = asyncio.get_running_loop().create_task(self._close(channel))
         self._closing.add(task)
         task.add_done_callback(self._closing.discard)
 
@@ -201,14 +214,23 @@ class Channels:
         """Close all channels."""
         for address in list(self._by_address):
             for channel in self._by_address.pop(address):
-                await channel.close()
+                await self._close(channel)
         while self._retired:
-            await self._retired.pop().close()
+            await self._close(self._retired.pop())
         for task in list(self._closing):
             await task
         if self in _open:
             _open.remove(self)
             await _calls_ended()
+
+
+def _is_no_spurious_wakeup(record: logging.LogRecord) -> bool:
+    """Filter out the traceback that older releases of grpcio log for nearly every event.
+
+    They wake all event loops that use gRPC, and only the first finds something to read.
+    """
+    is_empty_read = record.exc_info and record.exc_info[0] is BlockingIOError
+    return not (is_empty_read and "PollerCompletionQueue._handle_events" in str(record.msg))
 
 
 def is_ready(channel: grpc.aio.Channel) -> bool:
