@@ -48,8 +48,6 @@ def run(lines: list[str], folder: Path, release: dict[str, str]) -> Any:
 
 def comparable(line: str, stdout: str) -> Any:
     text = re.sub(r"(?<=: )[\d.e+-]+", "0", stdout) if line.startswith("perf") else stdout
-    if " peek " in line:  # its record has gained a field
-        text = re.sub(r"(?m)^offset +\d+\n", "", text)
     if line == "admin bookies list":  # its table has gained columns at the end
         width = text.index("RACK") + len("RACK")
         text = "\n".join(row[:width].rstrip() for row in text.splitlines())

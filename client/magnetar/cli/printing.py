@@ -122,11 +122,14 @@ def indented(content: str, indent: str) -> None:
         typer.echo(indent + escaped_text(one))
 
 
+def shown_offset(message: StoredMessage) -> str:
+    """Return a message's offset on a terminal. Scripts parse the text without it, or use --json."""
+    return str(message.offset) if message.offset is not None and sys.stdout.isatty() else ""
+
+
 def id_and_offset(message: StoredMessage) -> str:
-    """Return a message's id, and on a terminal also its offset. Scripts split these lines."""
-    if message.offset is None or not sys.stdout.isatty():
-        return str(message.message_id)
-    return f"{message.message_id} offset:{message.offset}"
+    offset = shown_offset(message)
+    return f"{message.message_id} offset:{offset}" if offset else str(message.message_id)
 
 
 def counted(count: int, noun: str) -> str:

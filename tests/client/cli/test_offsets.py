@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import re
+import sys
 
 import pytest
 from typer.testing import CliRunner
@@ -52,7 +54,6 @@ def test_commands_take_and_show_offsets(orders, shell, url) -> None:
 
     assert shell.json("subscriptions peek orders late")[0]["offset"] == 8
     assert shell.text("messages get orders offset:7 --raw") == "7"
-    assert shell.text("messages get orders offset:0").split()[-3:] == ["offset", "0", "0"]
     assert run(url, "read orders --at offset:3 -n 3") == "3\n4\n5\n"
     assert json.loads(run(url, "read orders --at offset:9 --json"))["offset"] == 9
     assert json.loads(run(url, "trace orders offset:6 --json"))["message"]["data"] == "6"
@@ -60,6 +61,19 @@ def test_commands_take_and_show_offsets(orders, shell, url) -> None:
     letters = json.loads(run(url, "dlq list orders -s billing --after offset:7 --json"))
     assert [letter["offset"] for letter in letters] == [8, 9]
     assert MessageId.parse(shell.text("messages last-id orders"))
+
+
+def test_a_terminal_shows_the_offsets(orders, url, capsys, monkeypatch) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    for line, shown in {
+        "admin messages get orders offset:0": r"offset +0\n",
+        "admin messages last-id orders": r" offset:9\n",
+        "trace orders offset:6": r"offset +6\n",
+        "dlq list orders -s billing": r"OFFSET",
+        "dlq peek orders -s billing": r" offset:0 ",
+    }.items():
+        app([*line.split(), "--url", url], standalone_mode=False)
+        assert re.search(shown, capsys.readouterr().out), line
 
 
 def test_a_seek_says_how_many_messages_it_skips_or_repeats(orders, shell) -> None:

@@ -13,7 +13,16 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, TIMEOUT_S, ServiceUrl, Topic
 from magnetar.cli.parsing.places import MESSAGE, message_id, resolved
-from magnetar.cli.printing import dump, id_and_offset, indented, names, record, size, when
+from magnetar.cli.printing import (
+    dump,
+    id_and_offset,
+    indented,
+    names,
+    record,
+    shown_offset,
+    size,
+    when,
+)
 from magnetar.cli.terminal import write_exactly
 from magnetar.errors import MagnetarError, MessageNotFound
 
@@ -35,6 +44,7 @@ def show(message: StoredMessage) -> None:
     record(
         {
             "id": message.message_id,
+            "offset": shown_offset(message),
             "scheduled id": message.scheduled_id or "",
             "topic": message.topic_name,
             "stored": when(message.append_timestamp),
@@ -49,7 +59,6 @@ def show(message: StoredMessage) -> None:
             "properties": message.properties,
             "size": "null value" if message.is_null else size(message.data_bytes),
             "schema id": message.schema_id or "",
-            "offset": "" if message.offset is None else message.offset,
         }
     )
     try:

@@ -10,7 +10,7 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.places import MESSAGE, offset_or_none, resolved
-from magnetar.cli.printing import counted, dump, line, record, size, table, when
+from magnetar.cli.printing import counted, dump, line, record, shown_offset, size, table, when
 
 if TYPE_CHECKING:
     from magnetar.admin.inspection_values import MessageTrace, PeerTrace, SubscriptionTrace
@@ -52,7 +52,7 @@ def _show(found: MessageTrace) -> None:
     if (message := found.message) is not None:
         values |= {
             "id": message.message_id if found.state == "stored" else "",
-            "offset": "" if message.offset is None or found.state != "stored" else message.offset,
+            "offset": shown_offset(message) if found.state == "stored" else "",
             "scheduled id": message.scheduled_id or "",
             "producer": f"{message.producer_name}, sequence id {message.sequence_id}",
             "published": when(message.publish_timestamp),
