@@ -33,4 +33,5 @@ Modules, in reading order:
 - `topic_settings`: removes the policies and permissions of a deleted topic
 - `global_order`: checks that a totally ordered topic has only one partition
 - `errors`: the errors of this package
+- `discarding`: says whether a change of policies can discard messages.
 """

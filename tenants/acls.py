@@ -77,18 +77,7 @@ class AclAdministration:
                 " again ten minutes after all brokers were upgraded"
             )
 
-        def add(stored: tuple[Acl, ...]) -> tuple[Acl, ...]:
-            result = tuple(sorted({*stored, *with_copies(tenant, acls)}))
-            count = len(without_copies(tenant, result) if len(result) > MAX_ACLS else result)
-            size = len(encode_record({"acls": [*map(acl_fields, result)]}))
-            if len(result) > len(stored) and (count > MAX_ACLS or size > MAX_TOTAL_BYTES):
-                raise InvalidArgument(
-                    f"namespace {namespace} would have {count:,} ACLs of {size:,} bytes; the"
-                    f" limits are {MAX_ACLS:,} and {MAX_TOTAL_BYTES:,}; use prefixes or groups"
-                )
-            return result
-
-        await self._change(namespace, add)
+        await self._change(namespace, lambda stored: with_acls(namespace, stored, acls))
 
     async def list(self, namespace: str, wanted: AclFilter) -> tuple[Acl, ...]:
         """Return the sorted ACLs that match the filter."""
@@ -133,6 +122,20 @@ class AclAdministration:
             return record.acls
 
         return await change_in_order(self._store, attempt, f"namespace {namespace}")
+
+
+def with_acls(namespace: str, stored: Sequence[Acl], acls: Sequence[Acl]) -> tuple[Acl, ...]:
+    """Return the stored ACLs with new ones. Raises InvalidArgument if there are too many."""
+    tenant, _ = split_namespace(namespace)
+    result = tuple(sorted({*stored, *with_copies(tenant, acls)}))
+    count = len(without_copies(tenant, result) if len(result) > MAX_ACLS else result)
+    size = len(encode_record({"acls": [*map(acl_fields, result)]}))
+    if len(result) > len(stored) and (count > MAX_ACLS or size > MAX_TOTAL_BYTES):
+        raise InvalidArgument(
+            f"namespace {namespace} would have {count:,} ACLs of {size:,} bytes; the"
+            f" limits are {MAX_ACLS:,} and {MAX_TOTAL_BYTES:,}; use prefixes or groups"
+        )
+    return result
 
 
 def check_acl(acl: Acl, tenant: str) -> None:

@@ -516,7 +516,21 @@ class TenantAdministration:
             check_partitions_keep_order(topic.base, policies, await self._partitions(name))
         return await self._policies.put_topic(name, replace(record, policies=stored), version)
 
-    async def _check_clusters(self, tenant: str, changes: Mapping[str, object]) -> None:
+    async def check_planned(
+        self, tenant: str, changes: Mapping[str, object], *, allowed_if_new: Sequence[str]
+    ) -> None:
+        """Refuse changes that are not permitted, or name a wrong cluster. The tenant may be new."""
+        await self._permit(changes)
+        try:
+            await self._check_clusters(tenant, changes)
+        except ResourceNotFound:
+            await self._check_clusters(
+                tenant, changes, TenantInfo(tenant, allowed_clusters=tuple(allowed_if_new))
+            )
+
+    async def _check_clusters(
+        self, tenant: str, changes: Mapping[str, object], planned: TenantInfo | None = None
+    ) -> None:
         """Raise PolicyError if a policy names a cluster that is unknown or not allowed for the
         tenant.
         """
@@ -528,7 +542,7 @@ class TenantAdministration:
                 raise PolicyError(policy, "must name one cluster")
             registry, _ = await self._peers.get()
             known = (registry.own_name, *registry.peers)
-            allowed = (await self.get_tenant(tenant)).allowed_clusters or known
+            allowed = (planned or await self.get_tenant(tenant)).allowed_clusters or known
             for name in names:
                 if name not in known:
                     first = (

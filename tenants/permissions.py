@@ -54,30 +54,18 @@ class PermissionAdministration:
         Returns all permissions of the tenant or namespace. Raises InvalidArgument or
         ResourceNotFound.
         """
-        if not role.strip():
-            raise InvalidArgument("the role must not be empty")
-        wanted = {one.strip().lower() for one in actions}
-        possible = (ADMIN,) if tenant else ACTIONS
-        if not wanted or not wanted.issubset(possible):
-            shown = [one[:80] for one in sorted(wanted.difference(possible))[:MAX_SHOWN]]
-            raise InvalidArgument(
-                f"invalid actions for this target: expected {' or '.join(possible)}, got"
-                f" {', '.join(shown) or 'none'}"
-            )
-        check_prefix(subscription_prefix)
-        if subscription_prefix and "consume" not in wanted:
-            raise InvalidArgument(
-                "a subscription prefix requires the `consume` action; grant `consume` too, or omit"
-                " the prefix"
-            )
+        wanted = checked_actions(
+            role,
+            actions,
+            possible=(ADMIN,) if tenant else ACTIONS,
+            subscription_prefix=subscription_prefix,
+        )
         if tenant:
             return await self._change_tenant(
                 tenant, lambda roles: (*roles, *with_copies(tenant, [role]))
             )
         namespace, topic = _place(namespace, topic)
-        grant = Grant(
-            role, tuple(one for one in ACTIONS if one in wanted), topic, subscription_prefix
-        )
+        grant = Grant(role, wanted, topic, subscription_prefix)
         holder = await Holder.find(self._users, namespace.partition("/")[0], role)
 
         def replaced(stored: Sequence[Grant]) -> list[Grant]:
@@ -201,6 +189,28 @@ class PermissionAdministration:
             return _permissions(shown)
 
         return await change_in_order(self._store, attempt, f"namespace {namespace}")
+
+
+def checked_actions(
+    role: str, actions: Sequence[str], *, possible: Sequence[str], subscription_prefix: str = ""
+) -> tuple[str, ...]:
+    """Return the actions of a grant as they are stored. Raises InvalidArgument."""
+    if not role.strip():
+        raise InvalidArgument("the role must not be empty")
+    wanted = {one.strip().lower() for one in actions}
+    if not wanted or not wanted.issubset(possible):
+        shown = [one[:80] for one in sorted(wanted.difference(possible))[:MAX_SHOWN]]
+        raise InvalidArgument(
+            f"invalid actions for this target: expected {' or '.join(possible)}, got"
+            f" {', '.join(shown) or 'none'}"
+        )
+    check_prefix(subscription_prefix)
+    if subscription_prefix and "consume" not in wanted:
+        raise InvalidArgument(
+            "a subscription prefix requires the `consume` action; grant `consume` too, or omit"
+            " the prefix"
+        )
+    return tuple(action for action in possible if action in wanted)
 
 
 def check_prefix(prefix: str) -> None:

@@ -65,7 +65,7 @@ class TenantLimitAdministration:
         """
         check_name(tenant, "tenant")
         for name, value in changes.items():
-            _check(name, value)
+            check_limit(name, value)
         if any(changes.values()) and self._level() < TENANT_LIMITS:
             raise NotSupported(
                 "cannot limit a tenant during an upgrade, because older brokers would ignore the"
@@ -86,13 +86,15 @@ class TenantLimitAdministration:
         return await change_in_order(self._store, attempt, f"tenant {tenant}")
 
 
-def _check(name: str, value: int) -> None:
+def check_limit(name: str, value: object) -> int:
+    """Return the value of a limit. Raises InvalidArgument."""
     if name not in NAMES:
         raise InvalidArgument(f"unknown limit {quoted(name)}; use one of {', '.join(NAMES)}")
     if type(value) is not int or not 0 <= value <= MAX_VALUE:
         raise InvalidArgument(
             f"invalid {name} {quoted(str(value))}; use a positive whole number, or 0 for no limit"
         )
+    return value
 
 
 class TenantLimitsCache:

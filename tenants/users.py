@@ -83,7 +83,7 @@ def _check_access_key(key: AccessKey) -> None:
         )
 
 
-def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
+def checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
     unique = tuple(sorted({*groups}))
     if len(unique) > MAX_GROUPS:
         raise InvalidArgument(f"the user has {len(unique):,} groups; use at most {MAX_GROUPS}")
@@ -100,7 +100,7 @@ def _checked_groups(groups: Iterable[str]) -> tuple[str, ...]:
 def check_user(name: str, password: str, groups: Iterable[str], imported_hash: str) -> None:
     """Raise InvalidArgument if `UserAdministration.create` would refuse one of these values."""
     user_name(name)
-    _checked_groups(groups)
+    checked_groups(groups)
     if imported_hash:
         passwords_of(imported_hash)
     else:
@@ -157,7 +157,7 @@ class UserAdministration:
         With `overwrite`, an existing user gets the password and the groups, and keeps its tags.
         Raises ResourceExists, InvalidArgument at `max_users`, or NotSupported during an upgrade.
         """
-        name, checked = user_name(name), _checked_groups(groups)
+        name, checked = user_name(name), checked_groups(groups)
         check_tags(tags or ())
         if not imported_hash:
             check_password(password)
@@ -240,7 +240,7 @@ class UserAdministration:
         return await self._change(tenant, name, change)
 
     async def set_groups(self, tenant: str, name: str, groups: Iterable[str]) -> UserRecord:
-        checked = _checked_groups(groups)
+        checked = checked_groups(groups)
 
         async def change(record: UserRecord) -> UserRecord:
             return replace(record, groups=checked)

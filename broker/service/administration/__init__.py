@@ -36,6 +36,7 @@ Modules, in reading order:
 - `groups`: Kafka's consumer groups and share groups
 - `queues`: exchanges, queues and bindings
 - `definitions`: imports and exports RabbitMQ's definitions
+- `resources`: the exports and plans of `magnetar export` and `apply`
 - `devices`: MQTT sessions and retained messages
 - `transactions`: open transactions and half messages
 - `clients`: connections, refusals, and the permissions of users

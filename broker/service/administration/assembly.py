@@ -48,6 +48,7 @@ from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
 from broker.service.administration.requests import Administration, AdministrationApi
 from broker.service.administration.resizing import Resizing
+from broker.service.administration.resources.services import ResourceServices
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routing import Routing
 from broker.service.administration.schemas import SchemaAdministration
@@ -166,6 +167,7 @@ def administration_of(
         acls=acls,
         topic_stats=topics.topics.stats,
     )
+    policies = PolicyView(store, defaults=defaults, format_level=broker.parts.site.level)
     api = AdministrationApi(
         topics=topics,
         here=here,
@@ -179,7 +181,7 @@ def administration_of(
         access=AccessAdministration(broker, store, peer),
         connections=ConnectionAdministration(broker, peer),
         devices=DeviceAdministration(broker, routing),
-        policies=PolicyView(store, defaults=defaults, format_level=broker.parts.site.level),
+        policies=policies,
         members=members,
         placement=Placement(topics, cluster, members, broker.ledgers),
         events=EventListing(store, broker.parts.events),
@@ -229,6 +231,15 @@ def administration_of(
         queue_lists=queues,
         importer=DefinitionsImporter(services),
         exporter=DefinitionsExporter(services),
+        resources=ResourceServices(
+            broker=broker,
+            store=store,
+            tenants=tenants,
+            limits=limits,
+            users=users,
+            policies=policies,
+            defaults=defaults or TopicPolicies(),
+        ),
         half_messages=RoutedHalfMessages(routing),
         users=users,
         clock=clock,

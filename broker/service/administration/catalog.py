@@ -72,7 +72,7 @@ class AdministeredCatalog:
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
         name = _persistent(topic)
-        checked = _checked_properties(properties or {})
+        checked = checked_properties(properties or {})
         try:
             await self._catalog.create_topic(name, partitions, checked)
         except NamespaceNotFound as error:
@@ -191,7 +191,7 @@ def _persistent(topic: str) -> TopicName:
     return name
 
 
-def _checked_properties(properties: Mapping[str, str]) -> dict[str, str]:
+def checked_properties(properties: Mapping[str, str]) -> dict[str, str]:
     size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
     if size > PROPERTIES_BYTES:
         raise InvalidArgument(

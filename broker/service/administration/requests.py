@@ -39,6 +39,7 @@ from broker.service.administration.placement import Placement
 from broker.service.administration.queues.exchanges import ExchangeAdministration
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
+from broker.service.administration.resources.services import ResourceServices
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.schemas import SchemaAdministration
 from broker.service.administration.search.topic_search import TopicSearch
@@ -116,6 +117,7 @@ class AdministrationApi:
     queue_lists: QueueLists
     importer: DefinitionsImporter
     exporter: DefinitionsExporter
+    resources: ResourceServices
     half_messages: RoutedHalfMessages
     users: UserAdministration
     clock: Clock

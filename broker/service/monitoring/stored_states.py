@@ -119,17 +119,25 @@ class StoredStates:
         self, topic: InventoryTopic, records: RecordFormat, summarize: Summarize[Summary]
     ) -> Summary:
         record, _ = await self._topics.get(topic.name)
+        decoded, size_bytes = await self._decode(record, records)
+        summary = summarize(record, decoded)
+        self._keep((topic.name, summarize), _Cached(topic, summary, ENTRY_BYTES + size_bytes))
+        return summary
+
+    async def current_records(self, topic: str, records: RecordFormat) -> list[object]:
+        """Read the state of any topic, loaded or not, without the cache. Raises NotFound."""
+        async with self._slots:
+            record, _ = await self._topics.get(topic)
+            return (await self._decode(record, records))[0]
+
+    async def _decode(self, record: TopicRecord, records: RecordFormat) -> tuple[list[object], int]:
         stored = await StateLog.preview(record.state_ledgers, self._ledgers)
         own = [one for one in stored if one[1:] and one[1] in records.readers]
         decoded: list[object] = []
         for start in range(0, len(own), RECORDS_PER_TURN):
             decoded += map(self._records.decode, own[start : start + RECORDS_PER_TURN])
             await yield_to_loop()
-        summary = summarize(record, decoded)
-        self._keep(
-            (topic.name, summarize), _Cached(topic, summary, ENTRY_BYTES + sum(map(len, own)))
-        )
-        return summary
+        return decoded, sum(map(len, own))
 
     def _keep(self, key: tuple[str, object], cached: _Cached) -> None:
         if (before := self._cache.pop(key, None)) is not None:

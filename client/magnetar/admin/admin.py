@@ -110,3 +110,8 @@ class Admin:
         request = pb.DiagnoseRequest(topic=topic and full(topic))
         reply = await invoke(self._transport, "Diagnose", request, pb.DiagnoseReply)
         return tuple(read(Finding, one) for one in reply.findings)
+
+
+def transport_of(admin: Admin) -> Transport:
+    """Return the transport, for the calls that only the command line makes."""
+    return admin._transport

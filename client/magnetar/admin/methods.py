@@ -173,6 +173,8 @@ METHODS: Final[Mapping[str, Method]] = {
     "RouteMessage": Method("exchanges.list", Effect.READ, Audit.NO, Lists.SHORT),
     "ImportDefinitions": Method("definitions.import", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "ExportDefinitions": Method("definitions.export", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
+    "ExportResources": Method("tenants.get", Effect.READ, Audit.NO, Lists.SHORT),
+    "PlanResources": Method("tenants.get", Effect.READ, Audit.NO, Lists.SHORT),
     "PublishToExchange": Method("topics.produce", Effect.CHANGE, Audit.NO, Lists.LONG),
     "ListQueues": Method("exchanges.list", Effect.READ, Audit.NO, Lists.SHORT),
     "ListQueueSummaries": Method("queues.list", Effect.READ, Audit.NO, Lists.SHORT),

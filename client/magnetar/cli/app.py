@@ -48,6 +48,7 @@ from magnetar.cli.parsing.option_order import reordered
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.words import canonical_spelling
 from magnetar.cli.plugins import add_plugins
+from magnetar.cli.resources import commands as resources
 from magnetar.cli.terminal import guarded_output
 from magnetar.cli.usage_hints import UsageError, add_hint
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported
@@ -214,6 +215,8 @@ app.command("worker")(worker.worker)
 app.add_typer(dlq.app, name="dlq")
 app.add_typer(exchanges.app, name="exchanges")
 app.add_typer(perf.app, name="perf")
+app.command("export")(resources.export)
+app.command("apply")(resources.apply)
 app.command("doctor")(doctor.doctor)
 app.add_typer(backup.app, name="backup")
 app.add_typer(admin.app, name="admin")

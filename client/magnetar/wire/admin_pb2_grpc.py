@@ -604,6 +604,16 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
                 _registered_method=True)
+        self.ExportResources = channel.unary_unary(
+                '/magnetar.v1.Admin/ExportResources',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ExportResourcesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ResourcesReply.FromString,
+                _registered_method=True)
+        self.PlanResources = channel.unary_unary(
+                '/magnetar.v1.Admin/PlanResources',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PlanResourcesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ResourcesReply.FromString,
+                _registered_method=True)
         self.PublishToExchange = channel.unary_unary(
                 '/magnetar.v1.Admin/PublishToExchange',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PublishToExchangeRequest.SerializeToString,
@@ -1625,8 +1635,7 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ImportDefinitions(self, request, context):
-        """Returns the queues of a message once all have stored it. An unroutable message has none.
-        Checks the whole document, and then creates what is missing. Repeat it while changes remain.
+        """Checks the whole document, and then creates what is missing. Repeat it while changes remain.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1638,8 +1647,22 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def PublishToExchange(self, request, context):
+    def ExportResources(self, request, context):
+        """These two serve `magnetar export` and `magnetar apply`. They change nothing, and load no topic.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PlanResources(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PublishToExchange(self, request, context):
+        """Returns the queues of a message once all have stored it. An unroutable message has none.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2590,6 +2613,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ExportDefinitions,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.SerializeToString,
+            ),
+            'ExportResources': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExportResources,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExportResourcesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ResourcesReply.SerializeToString,
+            ),
+            'PlanResources': grpc.unary_unary_rpc_method_handler(
+                    servicer.PlanResources,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PlanResourcesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ResourcesReply.SerializeToString,
             ),
             'PublishToExchange': grpc.unary_unary_rpc_method_handler(
                     servicer.PublishToExchange,
@@ -5965,6 +5998,60 @@ class Admin(object):
             '/magnetar.v1.Admin/ExportDefinitions',
             magnetar_dot_wire_dot_admin__pb2.ExportDefinitionsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DefinitionsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExportResources(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExportResources',
+            magnetar_dot_wire_dot_admin__pb2.ExportResourcesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ResourcesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PlanResources(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/PlanResources',
+            magnetar_dot_wire_dot_admin__pb2.PlanResourcesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ResourcesReply.FromString,
             options,
             channel_credentials,
             insecure,

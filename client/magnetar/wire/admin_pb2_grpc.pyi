@@ -197,11 +197,13 @@ class AdminStub:
     RouteMessage: _grpc.UnaryUnaryMultiCallable[_admin_pb2.RouteRequest, _admin_pb2.NamesReply]
     """Returns the queues that a message would reach."""
     ImportDefinitions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ImportDefinitionsRequest, _admin_pb2.DefinitionsReply]
-    """Returns the queues of a message once all have stored it. An unroutable message has none.
-    Checks the whole document, and then creates what is missing. Repeat it while changes remain.
-    """
+    """Checks the whole document, and then creates what is missing. Repeat it while changes remain."""
     ExportDefinitions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]
+    ExportResources: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExportResourcesRequest, _admin_pb2.ResourcesReply]
+    """These two serve `magnetar export` and `magnetar apply`. They change nothing, and load no topic."""
+    PlanResources: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PlanResourcesRequest, _admin_pb2.ResourcesReply]
     PublishToExchange: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]
+    """Returns the queues of a message once all have stored it. An unroutable message has none."""
     ListQueues: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]
     ListQueueSummaries: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListQueueSummariesRequest, _admin_pb2.QueueSummariesReply]
     """The queues of many namespaces, with their figures. It loads no topic."""
@@ -453,11 +455,13 @@ class AdminAsyncStub(AdminStub):
     RouteMessage: _aio.UnaryUnaryMultiCallable[_admin_pb2.RouteRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     """Returns the queues that a message would reach."""
     ImportDefinitions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ImportDefinitionsRequest, _admin_pb2.DefinitionsReply]  # type: ignore[assignment]
-    """Returns the queues of a message once all have stored it. An unroutable message has none.
-    Checks the whole document, and then creates what is missing. Repeat it while changes remain.
-    """
+    """Checks the whole document, and then creates what is missing. Repeat it while changes remain."""
     ExportDefinitions: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExportDefinitionsRequest, _admin_pb2.DefinitionsReply]  # type: ignore[assignment]
+    ExportResources: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExportResourcesRequest, _admin_pb2.ResourcesReply]  # type: ignore[assignment]
+    """These two serve `magnetar export` and `magnetar apply`. They change nothing, and load no topic."""
+    PlanResources: _aio.UnaryUnaryMultiCallable[_admin_pb2.PlanResourcesRequest, _admin_pb2.ResourcesReply]  # type: ignore[assignment]
     PublishToExchange: _aio.UnaryUnaryMultiCallable[_admin_pb2.PublishToExchangeRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
+    """Returns the queues of a message once all have stored it. An unroutable message has none."""
     ListQueues: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopologyRequest, _admin_pb2.TopologyReply]  # type: ignore[assignment]
     ListQueueSummaries: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListQueueSummariesRequest, _admin_pb2.QueueSummariesReply]  # type: ignore[assignment]
     """The queues of many namespaces, with their figures. It loads no topic."""
@@ -1384,9 +1388,7 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.ImportDefinitionsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DefinitionsReply, _abc.Awaitable[_admin_pb2.DefinitionsReply]]:
-        """Returns the queues of a message once all have stored it. An unroutable message has none.
-        Checks the whole document, and then creates what is missing. Repeat it while changes remain.
-        """
+        """Checks the whole document, and then creates what is missing. Repeat it while changes remain."""
 
     @_abc_1.abstractmethod
     def ExportDefinitions(
@@ -1396,11 +1398,27 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_admin_pb2.DefinitionsReply, _abc.Awaitable[_admin_pb2.DefinitionsReply]]: ...
 
     @_abc_1.abstractmethod
+    def ExportResources(
+        self,
+        request: _admin_pb2.ExportResourcesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ResourcesReply, _abc.Awaitable[_admin_pb2.ResourcesReply]]:
+        """These two serve `magnetar export` and `magnetar apply`. They change nothing, and load no topic."""
+
+    @_abc_1.abstractmethod
+    def PlanResources(
+        self,
+        request: _admin_pb2.PlanResourcesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ResourcesReply, _abc.Awaitable[_admin_pb2.ResourcesReply]]: ...
+
+    @_abc_1.abstractmethod
     def PublishToExchange(
         self,
         request: _admin_pb2.PublishToExchangeRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]: ...
+    ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]:
+        """Returns the queues of a message once all have stored it. An unroutable message has none."""
 
     @_abc_1.abstractmethod
     def ListQueues(

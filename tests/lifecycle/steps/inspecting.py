@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from magnetar.admin.admin import transport_of
+from magnetar.admin.resource_document import section_of
+from magnetar.cli.resources.requests import export_document, plan_document
+from magnetar.cli.resources.yaml_file import format_file, parse_file
 from magnetar.topic import TopicName
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import COLOURS, Subscription, Topic, colour_of
@@ -66,5 +70,22 @@ async def diagnose(world: World, topic: Topic) -> None:
                 full(topic)
             )
             require(is_own and one.code != "topic_unavailable", MANUAL, f"doctor says {one}")
+
+    await repeat_check(check)
+    await _check_export(world, topic)
+
+
+async def _check_export(world: World, topic: Topic) -> None:
+    """An export has the topic, and applying it would change nothing."""
+    name = TopicName.parse(full(topic))
+
+    async def check() -> None:
+        transport = transport_of(world.admin)
+        file = parse_file(format_file(await export_document(transport)).encode())
+        listed_topics = section_of(file.document, f"{name.tenant}/{name.namespace}")["topics"]
+        require(name.local in listed_topics, MANUAL, f"the export lacks {topic}")
+        plan = await plan_document(transport, file.document)
+        found = [*file.mistakes, *plan.mistakes, *plan.discards, *plan.changes]
+        require(not found, MANUAL, f"applying an export gives {found}")
 
     await repeat_check(check)

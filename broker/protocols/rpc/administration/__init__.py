@@ -17,4 +17,5 @@
 - `backup_calls`: the handlers for backups, and the steps of a cut between brokers
 - `inspection_calls`: searches, traces and diagnoses, and the calls between brokers that they need
 - `peers`: forwards calls to other brokers
+- `resource_calls`: the exports and plans of `magnetar export` and `apply`
 """

@@ -31,6 +31,7 @@ from broker.protocols.rpc.administration.inspection_calls import InspectionCalls
 from broker.protocols.rpc.administration.operation_calls import OperationCalls
 from broker.protocols.rpc.administration.permission_calls import PermissionCalls
 from broker.protocols.rpc.administration.queue_list_calls import QueueListCalls
+from broker.protocols.rpc.administration.resource_calls import ResourceCalls
 from broker.protocols.rpc.administration.schema_calls import SchemaCalls
 from broker.protocols.rpc.administration.tenant_calls import TenantCalls
 from broker.protocols.rpc.administration.topic_calls import TopicCalls
@@ -69,6 +70,7 @@ CALL_GROUPS = (
     ExchangeCalls,
     QueueListCalls,
     DefinitionCalls,
+    ResourceCalls,
     GroupCalls,
     GroupInspectionCalls,
     TransactionCalls,

@@ -1,0 +1,31 @@
+"""What exports and plans read from."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from broker.access.context import require_principal
+from broker.access.rules import Resource
+from broker.service.administration.tenant_limits import AdministeredLimits
+from broker.service.broker import Broker
+from metadata.store import MetadataStore
+from tenants.administration import TenantAdministration
+from tenants.policies import TopicPolicies
+from tenants.policy_view import PolicyView
+from tenants.users import UserAdministration
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ResourceServices:
+    broker: Broker
+    store: MetadataStore
+    tenants: TenantAdministration
+    limits: AdministeredLimits
+    users: UserAdministration
+    policies: PolicyView
+    defaults: TopicPolicies
+
+    async def permit(self, resource: Resource, *operations: str) -> None:
+        """Raise the error that the caller would get for these operations."""
+        for operation in operations:
+            await self.broker.permit(require_principal(), operation, resource)
