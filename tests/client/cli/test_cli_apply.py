@@ -19,6 +19,7 @@ from broker.node import BrokerNode
 from magnetar import Client, ConsumerType
 from magnetar.admin.topics import Topics
 from magnetar.cli.app import app
+from magnetar.cli.resources.commands import apply
 from magnetar.errors import OperationTimeout, ResourceInUse
 from metadata.topics import TopicRepository
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client
@@ -385,3 +386,11 @@ async def test_an_export_loads_no_topic_and_leaves_out_what_clients_declare(tmp_
         }
         assert not (await site.apply(exported))["changes"]
         assert (await records.get(before.name))[0].owner == before.owner
+
+
+async def test_the_examples_of_the_guide_and_the_help_apply(site: Site) -> None:
+    guide = (Path(__file__).parents[3] / "docs/operating/resource_files.md").read_text()
+    site.environment["ALICE_PASSWORD"] = "a password"
+    for file in (guide.split("```")[1].removeprefix("yaml"), apply.__doc__.partition("\b")[2]):
+        assert (await site.apply(file))["changes"]
+        assert not (await site.apply(file))["changes"]

@@ -62,7 +62,7 @@ tenants:
         ("version: 1\nusers: &a {b: *a}", 2, "unknown alias"),
         ("version: 1\n\0", 2, "UTF-8"),
         ("version: 1\n# é", 2, "UTF-8"),
-        pytest.param("[" * 100_000, 1, "nested", id="deep"),
+        pytest.param("[" * 100_000, 1, "nest", id="deep"),
         pytest.param(BOMB, 15, "aliases", id="bomb"),
     ],
 )
