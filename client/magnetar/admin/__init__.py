@@ -27,7 +27,6 @@ Modules:
 - `definitions`: reads the entries and users of RabbitMQ's definitions.
 - `cluster`, `event_values`: the brokers, bookies and events of this cluster.
 - `resource_document`: the document and the plans of `magnetar export` and `apply`.
-- `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 - `backups`, `backup_values`: backups of the whole cluster.
