@@ -89,11 +89,11 @@ class Folder:
                 f"there is no local cluster {self.name!r}; `magnetar local start` creates one"
                 + (f", and --name selects one of: {others}" if others else "")
             )
-        with suppress(ValueError, TypeError):
-            match json.loads(self._file.read_bytes()):
-                case {"version": version, "servers": [_, *_] as servers, **rest}:
-                    if version == VERSION:
-                        return Layout([Server(**server) for server in servers], **rest)
+        with suppress(KeyError, TypeError, ValueError):
+            stored = dict(json.loads(self._file.read_bytes()))
+            servers = [Server(**server) for server in stored.pop("servers")]
+            if stored.pop("version") == VERSION and servers:
+                return Layout(servers, **stored)
         raise InvalidArgument(
             f"{self._file} is no layout of version {VERSION}; correct it, or choose another --name"
         )
