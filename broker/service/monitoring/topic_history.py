@@ -294,7 +294,7 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
         key=WHOLE_TOPIC,
         counts={counter: counter.messages for counter in counters},
         backlog=sum(backlog.messages for backlog in topic.holds.backlogs()),
-        held=topic.log.managed.size_bytes,
+        held=topic.log.storage_bytes,
     )
     queue = queues.own if (queues := topic.features.get(Queues)) else None
     for subscription in topic.state.subscriptions.values():
