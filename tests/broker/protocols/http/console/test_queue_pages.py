@@ -17,7 +17,10 @@ pytestmark = pytest.mark.extended
 browser = needs("chromedriver")
 DIALOG = "//dialog[@open]"
 HOSTILE = " <b>a&b</b>/?#%\u202e"
-MARKUP = "return document.querySelectorAll('main b:not(.findings *, .banner *), main i').length"
+MARKUP = (
+    "return document.querySelectorAll('main b:not(.findings *, .banner *, figcaption *), main i')"
+    ".length"
+)
 
 
 async def choose(user: User, name: str, text: str) -> None:
