@@ -48,9 +48,6 @@ def run(lines: list[str], folder: Path, release: dict[str, str]) -> Any:
 
 def comparable(line: str, stdout: str) -> Any:
     text = re.sub(r"(?<=: )[\d.e+-]+", "0", stdout) if line.startswith("perf") else stdout
-    if line == "admin bookies list":  # its table has gained columns at the end
-        width = text.index("RACK") + len("RACK")
-        text = "\n".join(row[:width].rstrip() for row in text.splitlines())
     text = VARYING.sub("0", text)
     return json.loads(text) if "--json" in line else text
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -11,6 +12,7 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, plain, size, table
+from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
     from magnetar.admin.values import BookieInfo
@@ -94,11 +96,29 @@ def resume(
 
 @bookies.command("list")
 @with_json_switch
-def list_bookies(output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
+def list_bookies(
+    usage: Annotated[
+        bool | None,
+        typer.Option(
+            help="Add ledgers, space and last address. Default: on a terminal, and with --json."
+        ),
+    ] = None,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
     """List all bookies, up or down, with their ledgers and space."""
+    if usage is None:  # scripts rely on the rack as the last column
+        usage = output.structured or sys.stdout.isatty()
     with administration(url) as admin:
-        found = admin.bookies.list(with_usage=True)
-    dump(output, found) if output.structured else table(map(_bookie_row, found), "no bookies")
+        found = admin.bookies.list(with_usage=usage)
+    if output.structured:
+        dump(output, found)
+        return
+    rows = [_bookie_row(bookie) | (_usage_cells(bookie) if usage else {}) for bookie in found]
+    table(rows, "no bookies")
+    for bookie in found:
+        if not usage and bookie.last_address and not bookie.address:
+            typer.echo(escaped(f"{bookie.bookie_id} was last at {bookie.last_address}"), err=True)
 
 
 def _bookie_row(bookie: BookieInfo) -> dict[str, object]:
@@ -108,6 +128,11 @@ def _bookie_row(bookie: BookieInfo) -> dict[str, object]:
         "address": bookie.address,
         "admin_address": bookie.admin_address,
         "rack": bookie.rack,
+    }
+
+
+def _usage_cells(bookie: BookieInfo) -> dict[str, object]:
+    return {
         "ledgers": "" if bookie.ledgers is None else bookie.ledgers,
         "stored": "" if bookie.stored_bytes is None else size(bookie.stored_bytes),
         "free": "" if bookie.free_bytes is None else size(bookie.free_bytes),
