@@ -57,6 +57,7 @@ tenants:
         ("version: 1\nusers: [a]", 2, "must be a mapping"),
         ("version: 1\nusers:\n\ta:", 3, "not tabs"),
         ("version: 1\nusers: *\n", 2, "in quotes"),
+        ("```yaml\nversion: 1\n```", 1, "remove the lines"),
         ("version: 1\n---\nversion: 1", 3, "second document"),
         ("version: 1\nusers: !!python/name:os.getcwd ''", 2, "tags"),
         ("version: 1\nusers: &a {b: *a}", 2, "unknown alias"),
@@ -71,3 +72,8 @@ def test_a_mistake_has_its_line(text: str, line: int, words: str) -> None:
     assert mistake.line == line
     assert words in mistake.text
     assert "hunter2" not in mistake.text
+
+
+def test_a_pasted_no_break_space_is_named() -> None:
+    (mistake,) = parse_file("version:\xa01\nusers: {}".encode()).mistakes
+    assert "no-break space after the colon in line 1" in mistake.text

@@ -116,6 +116,11 @@ def _root_of(text: str, mistakes: list[LineRemark]) -> _Node:
             problem += f" {error.context} from line {error.context_mark.line + 1}"
         if "\t" in "".join(text.splitlines()[line : line + 1]):
             problem += "; indent with spaces, not tabs"
+        elif ":\xa0" in text:
+            number = text.count("\n", 0, text.index(":\xa0")) + 1
+            problem += f"; replace the no-break space after the colon in line {number}"
+        elif text.lstrip().startswith("```"):
+            problem += "; remove the lines with ```"
         elif "alias" in problem:
             problem += "; put a value that begins with * in quotes"
         raise _Unreadable(line + 1, problem) from None
