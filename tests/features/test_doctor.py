@@ -18,7 +18,6 @@ from magnetar.errors import MagnetarError
 from tests.broker.topic.replication.clusters import clusters
 from tests.features.cluster import client_of
 from tests.support.cluster import BOOKIES, ClusterOnDisk
-from tests.support.findings import destructive_command
 from tests.support.waiting import eventually
 
 TOPIC = "orders"
@@ -262,10 +261,6 @@ async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_c
 
     if fixed_by_command:
         words = commands_in(result)[0][1:]
-        if (remedy := result.stdout.splitlines()[2]).endswith("`)"):
-            assert (await run(url, *words)).exit_code == 0
-            await diagnosed(url, first_line)
-            words = shlex.split(destructive_command(remedy))[1:]
         fixed = await run(url, *words, *["--yes"] * ("delete" in words))
         assert fixed.exit_code == 0, fixed.output
 

@@ -1,1 +1,1 @@
-"""What tests of all packages share: waiting, building clusters, and reading findings."""
+"""What tests of all packages share: one way to wait, and one builder of clusters."""

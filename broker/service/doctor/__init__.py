@@ -4,7 +4,7 @@ A rule turns statistics into findings. `broker.service.administration.diagnosis`
 statistics.
 
 - `findings`: the kinds of findings, and their order
-- `destructive`: which commands discard something, and what a finding offers first instead
+- `destructive`: which commands discard something, and what the console offers first instead
 - `server_rules`: brokers, bookies, ledgers and peer clusters
 - `backup_rules`: backups that fail, or that hold up deletions
 - `refusal_rules`: clients that keep being refused

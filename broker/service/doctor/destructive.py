@@ -1,4 +1,7 @@
-"""Keeps commands that discard something out of `Finding.command`, which people copy unread."""
+"""Chooses the command that the console highlights, which people may copy unread.
+
+Programs get the finding unchanged, because they rely on its command to fix the problem.
+"""
 
 from __future__ import annotations
 

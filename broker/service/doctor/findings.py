@@ -9,7 +9,6 @@ from dataclasses import replace
 from enum import StrEnum, auto
 from typing import Final
 
-from broker.service.doctor.destructive import inspection_first
 from magnetar.admin.inspection_values import Finding
 from magnetar.topic import TopicName
 
@@ -113,11 +112,8 @@ _RANKS: Final[dict[str, int]] = {code: rank for rank, code in enumerate(Code)}
 
 
 def worst_first(findings: Iterable[Finding]) -> list[Finding]:
-    """Sort the findings, and move their destructive commands into the remedies.
-
-    A bookie's problem becomes critical if it may cause a critical one.
-    """
-    found = list(dict.fromkeys(map(inspection_first, findings)))
+    """Sort the findings. A bookie's problem becomes critical if it may cause a critical one."""
+    found = list(dict.fromkeys(findings))
     if any(one.code in _BOOKIE_EFFECTS for one in found):
         found = [
             replace(one, severity=CRITICAL) if one.code in _BOOKIE_CAUSES else one for one in found

@@ -146,8 +146,8 @@ class Finding:
         problem: What is wrong.
         effect: What follows from it.
         remedy: What to do.
-        command: A shell command that fixes the problem. If the fix lies outside the cluster, or
-            discards something, the command shows the details instead, and `remedy` has the fix.
+        command: A shell command that fixes the problem. If the fix lies outside the cluster, the
+            command shows the details instead.
         topic: The full name of the affected topic, or empty.
         subscription: The affected subscription, or empty.
         subject: The affected group, queue, device or other subject, or None.

@@ -1,4 +1,4 @@
-"""No rule of doctor puts a destructive command first."""
+"""The console highlights no destructive command first, for any rule of doctor."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 from typer.main import get_command
 
-from broker.protocols.http.console.rendering import _sentence
+from broker.protocols.http.console.rendering import _sentence, shared_templates
 from broker.service import doctor
 from broker.service.doctor.backup_rules import expiry_suspended
-from broker.service.doctor.findings import WARNING, Code, magnetar, worst_first
+from broker.service.doctor.destructive import inspection_first
+from broker.service.doctor.findings import WARNING, Code, magnetar
 from magnetar.admin.inspection_values import Finding
 from magnetar.cli.app import app
 
@@ -27,7 +28,7 @@ ONLY_IN_REMEDIES = {"admin ledgers take-over"}
 
 
 def first(command: str) -> Finding:
-    return worst_first([Finding(WARNING, Code.NO_CONSUMERS, "", "", "do it", command)])[0]
+    return inspection_first(Finding(WARNING, Code.NO_CONSUMERS, "", "", "do it", command))
 
 
 def commands_in(path: Path) -> Iterator[str]:
@@ -57,7 +58,6 @@ def test_every_command_of_every_rule_is_harmless_or_comes_second() -> None:
         finding = first(line)
         assert HARMLESS.match(f"{finding.command} "), command
         assert line == finding.command or f"`{line}`" in finding.remedy
-        assert worst_first([finding]) == [finding]
 
 
 @pytest.mark.parametrize(
@@ -70,9 +70,20 @@ def test_only_a_policy_that_lifts_a_limit_comes_first(change: str, verb: str) ->
 
 
 def test_resuming_expiry_comes_second() -> None:
-    assert worst_first([expiry_suspended()])[0].command == "magnetar admin policies effective"
+    assert inspection_first(expiry_suspended()).command == "magnetar admin policies effective"
 
 
 def test_a_backquote_in_a_name_stays_inside_the_shown_command() -> None:
     shown = _sentence(first(magnetar("admin queues purge", "a`<b>'`")).remedy)
     assert (shown.count("<code>"), shown.count("`"), shown.count("<b>")) == (1, 2, 0)
+
+
+def test_the_page_has_the_harmless_command_before_the_purge() -> None:
+    finding = Finding(
+        WARNING, Code.NO_CONSUMERS, "", "", "purge", magnetar("admin queues purge", "a")
+    )
+    source = '{% from "parts.html" import finding with context %}{{ finding(found) }}'
+
+    page = shared_templates("")._environment.from_string(source).render(found=finding, page="")
+
+    assert re.findall(r"<code>magnetar admin queues (\w+) a</code>", page) == ["get", "purge"]

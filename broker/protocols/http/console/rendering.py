@@ -18,6 +18,7 @@ from broker.protocols.http.console import formats
 from broker.protocols.http.console.charts import MINUTES
 from broker.protocols.http.console.page import Values, hidden_field, url
 from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
+from broker.service.doctor.destructive import inspection_first
 from broker.service.doctor.findings import counted, duration, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
@@ -62,6 +63,7 @@ class Templates:
             here=_here,
             hidden_field=hidden_field,
             subject_url=_subject_url,
+            inspection_first=inspection_first,
             payload_of=payload_of,
             format_payload=format_payload,
             first=lambda mapping, count: list(islice(mapping.items(), count)),

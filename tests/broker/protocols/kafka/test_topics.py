@@ -12,7 +12,6 @@ from tests.broker.protocols.kafka.admin_requests import alter, configs_of
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka import wire
-from tests.support.findings import destructive_command
 from tests.support.waiting import eventually
 
 WEEK_MINUTES = 7 * 24 * 60
@@ -169,7 +168,7 @@ async def test_a_lag_that_an_operator_has_set_is_reported_and_kept(raw, sdk):
 async def test_configs_of_an_older_release_apply_only_when_they_are_set_again(raw, sdk):
     async def outdated(topic: str = "") -> list[str]:
         found = await sdk.admin.diagnose(topic)
-        return [destructive_command(one.remedy) for one in found if one.code == "configs_outdated"]
+        return [one.command for one in found if one.code == "configs_outdated"]
 
     await raw.create("never-compacted", 1, {"cleanup.policy": "delete"})
     await alter(raw, "cleanup.policy", "compact,delete")

@@ -23,7 +23,6 @@ from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
 from tests.broker.protocols.mqtt.wills import watching, wills_of, without_owner
-from tests.support.findings import destructive_command
 from tests.support.waiting import eventually
 
 extended = pytest.mark.extended
@@ -286,10 +285,7 @@ async def test_doctor_tells_an_offline_client_from_one_that_does_not_acknowledge
         assert (silent.code, silent.subject.name) == ("not_acknowledging", "stuck")
     assert "is sent no more" in silent.effect
 
-    assert (
-        "backlog of 3 messages"
-        in (await command(cluster, f"{destructive_command(away.remedy)} --yes")).output
-    )
+    assert "backlog of 3 messages" in (await command(cluster, f"{away.command} --yes")).output
     await stuck.acknowledge(message)
     await stuck.peek()
     assert not await device_findings(admin)

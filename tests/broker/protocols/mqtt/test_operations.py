@@ -10,7 +10,6 @@ from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import ResourceInUse
 from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT
-from tests.support.findings import destructive_command
 from tests.support.waiting import eventually
 
 
@@ -67,11 +66,7 @@ async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
     admin, device = (await cluster.sdk()).admin, await cluster.client()
 
     async def commands():
-        return [
-            (one.severity, destructive_command(one.remedy))
-            for one in await admin.diagnose()
-            if one.topic
-        ]
+        return [(one.severity, one.command) for one in await admin.diagnose() if one.topic]
 
     await device.publish("a", b"small")
     assert await commands() == []
@@ -80,9 +75,7 @@ async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
     assert await commands() == [("warning", command)]
     await cluster.reload("unload")
     await device.publish("a", b"in a new ledger")
-    assert [
-        destructive_command(one.remedy) for one in await admin.diagnose("mqtt") if one.topic
-    ] == [command]
+    assert [one.command for one in await admin.diagnose("mqtt") if one.topic] == [command]
     await admin.policies.set({"retention_minutes": 60}, topic="mqtt")
     await eventually(commands, [])
 

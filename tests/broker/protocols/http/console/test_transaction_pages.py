@@ -40,7 +40,6 @@ from tests.broker.protocols.pulsar import raw as pulsar
 from tests.broker.protocols.pulsar.transacting import Transaction as PulsarTransaction
 from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.programs import needs
-from tests.support.findings import destructive_command
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.extended
@@ -141,7 +140,7 @@ async def test_the_command_of_doctor_releases_acknowledgements(
 
     (finding,) = await world.client.admin.diagnose(topic)
     assert "with acknowledgements of subscription 'billing'" in finding.problem
-    words, role = shlex.split(destructive_command(finding.remedy))[1:], tenant_of(topic)
+    words, role = shlex.split(finding.command)[1:], tenant_of(topic)
     shown = await command(world, role, tmp_path, "admin", "transactions", "list")
     assert finding.subject.name in shown.stdout and "orders" in shown.stdout
     assert (await command(world, role, tmp_path, *words)).exit_code  # it asks first
@@ -298,7 +297,7 @@ async def test_a_half_message_is_listed_diagnosed_and_rolled_back(
         pass_time()
 
         (finding,) = (x for x in await admin.diagnose() if x.code == "transaction_open")
-        assert rows[1].transactional_id in finding.problem and rows[1].id in finding.remedy
+        assert rows[1].transactional_id in finding.problem and rows[1].id in finding.command
         async with world.visitor("root") as visitor:
             page = await visitor.get(
                 "transactions", **{"transactions-filter": finding.subject.name}
