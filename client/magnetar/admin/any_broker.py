@@ -43,7 +43,11 @@ class AnyBroker:
     async def _try_each_broker(
         self, method: str, frame: bytes, attempts: Attempts
     ) -> bytes | MagnetarError:
-        """Try each broker once, and return the reply or the last retryable error."""
+        """Try each broker once, and return the reply or the last retryable error.
+
+        A broker's own error is preferred, so that a broker that is down does not hide the cause.
+        """
+        reported: MagnetarError | None = None
         failure: MagnetarError = ConnectionFailed("no broker in the service URL")
         addresses = (
             self._connections.sites.addresses_for(self._namespace)
@@ -57,7 +61,9 @@ class AnyBroker:
                 self._next_seed = seed
                 return response
             failure = response
-        return failure
+            if not isinstance(response, LinkLost | OperationTimeout):
+                reported = response
+        return reported or failure
 
     async def _try_broker(
         self, listed: str, method: str, frame: bytes, attempts: Attempts
