@@ -54,7 +54,10 @@ class Layout:
         known = [server.name for server in self.servers]
         for name in names:
             if name not in known:
-                raise InvalidArgument(f"there is no server {name!r}; choose {', '.join(known)}")
+                raise InvalidArgument(
+                    f"there is no server {name!r}; choose {', '.join(known)}, or select"
+                    " another cluster with --name"
+                )
         return [server for server in self.servers if not names or server.name in names]
 
     def add(self, role: Role, preferred: Mapping[str, int], reserved: Collection[int]) -> Server:

@@ -165,7 +165,9 @@ class Failover:
         if target not in clusters:
             raise InvalidArgument(
                 f"cannot fail over: namespace {namespace} is not replicated to {target}; its"
-                f" replication_clusters are {', '.join(clusters) or 'not set'}"
+                f" replication_clusters are {', '.join(clusters) or 'not set'}; list all its"
+                " clusters with `magnetar admin policies set replication_clusters=NAME,NAME"
+                f" --namespace {namespace}`"
             )
         # Clusters replicate in a ring. List the sources in that order, starting after the target.
         at = clusters.index(target)

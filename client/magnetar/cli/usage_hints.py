@@ -52,6 +52,8 @@ def add_hint(error: Any) -> None:
     elif hasattr(error, "possibilities") and (hint := _option_hint(context, flag)):
         error.message = f"{error.message.removesuffix('.')}. {hint}"
         error.possibilities = None
+    elif _top_command(context) == "local" and "unexpected extra argument" in error.message:
+        error.message += ". To select a cluster, write --name before its name."
 
 
 def _top_command(context: Any) -> str:
@@ -63,7 +65,7 @@ def _top_command(context: Any) -> str:
 def _option_hint(context: Any, flag: str) -> str:
     parameters = context.command.params
     arguments = [part.name.upper() for part in parameters if part.param_type_name == "argument"]
-    name = flag.lstrip("-").upper().replace("-", "_")
+    name = "FILE" if flag == "-f" else flag.lstrip("-").upper().replace("-", "_")
     if name in arguments or f"{name}S" in arguments:
         return f"Give the value without {flag}: {context.command_path} {' '.join(arguments)}"
     if flag in ("--url", "--context") and any("--metadata" in part.opts for part in parameters):

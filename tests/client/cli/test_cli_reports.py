@@ -62,6 +62,18 @@ def test_an_unknown_policy_gets_a_short_hint(shell: Shell) -> None:
     assert "ack_quorum" not in text
 
 
+@pytest.mark.parametrize(
+    ("line", "remedy"),
+    [
+        ("policies set public/default retention_minutes=7d", "write --namespace"),
+        ("policies set public/default/orders retention_minutes=7d", "write --topic"),
+        ("clusters failover public/default --to west", "policies set replication_clusters="),
+    ],
+)
+def test_a_refusal_names_the_remedy(shell: Shell, line: str, remedy: str) -> None:
+    assert remedy in str(shell.error(line))
+
+
 def test_limits_take_units(shell: Shell) -> None:
     limits = shell.json("tenants set-limits public max_storage_bytes=10GB")
 

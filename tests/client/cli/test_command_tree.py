@@ -146,6 +146,8 @@ def test_a_variable_that_help_omits_still_works(root: Any, monkeypatch: pytest.M
         ("admin tenants xyz", "The commands are: create, list,"),
         ("publish orders", "Did you mean 'produce'?"),
         ("admin topics list --namespace a/b", "magnetar admin topics list NAMESPACE"),
+        ("apply -f cluster.yaml", "magnetar apply FILE"),
+        ("local status west", "--name"),
         ("consume --topic orders", "without --topic"),
         ("--url x cluster health", "--metadata"),
         ("users create alice", "`magnetar admin users`"),
@@ -158,3 +160,13 @@ def test_a_mistake_gets_a_hint(root: Any, line: str, hint: str) -> None:
         run(root, *line.split())
 
     assert hint in raised.value.format_message()
+
+
+def test_no_summary_is_cut_off_in_eighty_columns(root: Any) -> None:
+    pages = [
+        group.get_help(typer.Context(group, terminal_width=78))
+        for _, group in walk(root)
+        if hasattr(group, "commands")
+    ]
+
+    assert re.findall(r"^  \w.*\w\.\.\.$", "\n".join(pages), re.MULTILINE) == []

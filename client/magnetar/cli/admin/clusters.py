@@ -160,6 +160,13 @@ def failover(
 
     Without --force, the other clusters first replicate all their messages to the chosen cluster.
     The exit status is 1 if a subscription lacks part of its backlog in the chosen cluster.
+
+    Replicate the namespace and its subscriptions first:
+
+    \b
+    magnetar admin policies set replication_clusters=east,west --namespace shop/eu
+    magnetar admin subscriptions replicate shop/eu/orders billing
+    magnetar admin clusters failover shop/eu --to west
     """
     deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:

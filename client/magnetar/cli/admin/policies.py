@@ -57,6 +57,9 @@ def set_policies(
     """
     if cluster and (namespace or topic):
         raise InvalidArgument("--cluster cannot be combined with --namespace or --topic")
+    if "/" in changes[0] and "=" not in changes[0]:
+        flag = "--namespace" if changes[0].count("/") == 1 else "--topic"
+        raise InvalidArgument(f"{changes[0]!r} is not NAME=VALUE; write {flag} before it")
     wanted = policy_changes(changes)
     with administration(url) as admin:
         found = admin.policies.set(wanted, namespace=namespace, topic=topic)

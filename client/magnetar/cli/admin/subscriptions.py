@@ -64,6 +64,8 @@ def create(
 ) -> None:
     """Create a subscription before its first consumer connects.
 
+    The topic must exist; `magnetar admin topics create` creates it.
+
     \b
     magnetar admin subscriptions create orders billing --at earliest
     magnetar admin subscriptions create orders billing --at 2h
@@ -104,7 +106,7 @@ def backlogs(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """List the subscriptions of all topics that have a backlog, largest first.
+    """List the backlogs of all topics, largest first.
 
     No topic is loaded for this. Sort by topic, subscription, backlog or consumers.
     """

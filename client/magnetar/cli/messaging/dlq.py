@@ -37,7 +37,8 @@ if TYPE_CHECKING:
     from magnetar.sync import Client
 
 app = typer.Typer(
-    help="Inspect and redrive dead letters. These are messages that consumers could not process.",
+    help="Inspect and redrive dead letters. These are messages that consumers could not process."
+    " `magnetar worker --help` shows a consumer that creates them.",
     no_args_is_help=True,
 )
 

@@ -51,7 +51,19 @@ def worker(
     ] = LogLevel.INFO,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Run the handlers of an app. SIGTERM or Ctrl-C lets running handlers finish."""
+    """Run the handlers of an app. SIGTERM or Ctrl-C lets running handlers finish.
+
+    A message is delivered again if its handler raises. With this file, `magnetar worker shop:app`
+    moves an order to the topic orders-billing-dead after three failures:
+
+    \b
+    # shop.py
+    from magnetar import App, DeadLetterPolicy
+    app = App()
+    @app.on("orders", "billing", dead_letter_policy=DeadLetterPolicy(3))
+    def bill(order: str) -> None:
+        print(int(order))
+    """
     import asyncio
 
     from magnetar.handlers.sigterm import sigterm_event

@@ -130,7 +130,10 @@ def start(
     ] = None,
     store: Annotated[
         Store | None,
-        typer.Option(help="Metadata store. Default: ZooKeeper if Java and its jars can be had."),
+        typer.Option(
+            help="Metadata store. Default: ZooKeeper, if Java is installed and"
+            " ZooKeeper is installed or can be downloaded."
+        ),
     ] = None,
     port: Annotated[int | None, _port("clients", 6650)] = None,
     http_port: Annotated[int | None, _port("REST and the console", 8080)] = None,

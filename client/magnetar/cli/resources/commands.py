@@ -34,9 +34,9 @@ def export(
     as_json: Annotated[bool, typer.Option("--json", help="Print JSON instead of YAML.")] = False,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Print tenants, topics, policies, users and permissions as a file.
+    """Print tenants, topics, policies, users and permissions.
 
-    The file has no secrets and no messages. `magnetar apply` reads it.
+    The output has no secrets and no messages. `magnetar apply` reads it.
 
     \b
     magnetar export > cluster.yaml
