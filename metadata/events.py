@@ -98,6 +98,8 @@ def describe(event: ClusterEvent) -> str:
         case Kind.REPAIR:
             ledgers = "ledgers" if event.count > 1 else "ledger"
             text = f"bookie {subject} repaired {ledgers} {examples} {took}"
+        case Kind.REFILL if event.reason:
+            text = f"bookie {subject} has not copied back everything that it had lost"
         case Kind.REFILL:
             text = f"bookie {subject} has copied back all the entries that it had lost"
         case Kind.FAILOVER_STARTED:

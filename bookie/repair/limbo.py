@@ -37,6 +37,7 @@ class LimboRepair:
         self._restorations = Restorations(parts.store)
         self._worklist = Worklist("refilling this disk", self._refill, parts.clock, parts.limits)
         self._epoch = 0
+        self._given_up = 0
         self._restored_below = LedgerId(0)
 
     async def run_once(self) -> None:
@@ -60,16 +61,23 @@ class LimboRepair:
                 [one async for one in self._records.list() if one <= state.limbo_ceiling]
             )
             self._epoch, self._restored_below = state.limbo_epoch, restored_below
+            self._given_up = 0
         await self._worklist.work()
         if self._worklist.remaining:
             return
         await require_all_claimed(self._parts)
         if self._states.node_state == state and await self._states.end_limbo():
-            _log.warning("this bookie has all its entries again; its limbo has ended")
-            self._parts.events.record(Kind.REFILL, self._bookie_id)
+            loss = ""
+            if self._given_up:
+                loss = (
+                    f"an operator accepted the loss of {self._given_up:,} of this bookie's ledgers"
+                )
+            _log.warning("%s; its limbo has ended", loss or "this bookie has all its entries again")
+            self._parts.events.record(Kind.REFILL, self._bookie_id, reason=loss)
 
     async def _refill(self, ledger_id: LedgerId) -> None:
         if self._states.is_loss_accepted(ledger_id):
+            self._given_up += 1
             return
         metadata, version = await self._records.get(ledger_id)
         # Restored metadata may have forgotten the ensemble that named this bookie (R8).

@@ -20,8 +20,10 @@ from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.event_recorder import EventRecorder
+from metadata.ledgers import LedgerRepository
 from metadata.levels import EVENTS
 from tenants.policies import TopicPolicies
+from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.access.guarded import bearer, client, get, prepare
 from tests.broker.peers.failing_over import NAMESPACE, fail_over, replicate
 from tests.broker.peers.sites import sites
@@ -127,6 +129,32 @@ async def test_a_repair_names_the_lost_bookie():
 
         event, *_ = await eventually(lambda: events_of(sdk.admin, "the failure of"))
         assert (event.kind, event.former) == ("repair", BOOKIES[0])
+
+
+@pytest.mark.parametrize("copies", [2, 1])
+async def test_a_refill_says_whether_ledgers_were_given_up(copies):
+    repair = RepairLimits(check_interval_s=0.1)
+    async with (
+        InProcessCluster(
+            bookies=BOOKIES[:copies],
+            bookie=replace(SMALL_BOOKIE, runs_repair=True, repair=repair, accept_loss=True),
+            policies=TopicPolicies(ensemble_size=copies, write_quorum=copies, ack_quorum=copies),
+        ) as cluster,
+        cluster.broker("b1") as node,
+        client(node) as sdk,
+    ):
+        async with await sdk.create_producer("t") as producer:
+            await producer.send(b"x")
+        await sdk.admin.topics.unload("t")
+        await cluster.stop(BOOKIES[0])
+        bookie = await cluster.start_bookie(BOOKIES[0], MemoryDisk())
+        if copies == 1:
+            async for ledger_id in LedgerRepository(cluster.sessions["b1"]).list():
+                await bookie.storage.states.accept_loss("no copy is left", ledger_id)
+
+        [event] = await eventually(lambda: events_of(sdk.admin, "copied back"))
+        assert (event.kind, event.subject) == ("refill", BOOKIES[0])
+        assert ("all the entries" if copies == 2 else "accepted the loss of") in event.text
 
 
 async def test_both_sites_record_each_step_of_a_failover_once():
