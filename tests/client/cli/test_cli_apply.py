@@ -23,6 +23,7 @@ from magnetar.cli.resources.commands import apply
 from magnetar.errors import OperationTimeout, ResourceInUse
 from metadata.topics import TopicRepository
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client
+from tests.broker.peers.sites import sites
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
@@ -224,6 +225,30 @@ tenants:
 """)
 
 
+async def test_names_that_a_call_would_refuse_are_reported_before_any_change(site: Site) -> None:
+    longest = "x" * (255 - len("-partition-9"))
+    await site.apply(sales(f"topics: {{{longest}: {{partitions: 10}}}}"))
+    await site.check_mistakes(f"""\
+version: 1
+tenants:
+  shop:
+    users:
+      zo\u00eb:
+      zoe\u0308:  # another spelling
+    namespaces:
+      sales:
+        topics:
+          {longest}: {{partitions: 11}}  # 255 bytes
+          {longest}x: {{partitions: 1}}  # 255 bytes
+""")
+
+
+async def test_a_password_in_place_of_its_variable_is_not_printed(site: Site) -> None:
+    for key in ("password_env", "password"):
+        file = f"version: 1\nusers: {{zoe: {{{key}: hunter2}}}}"
+        assert "hunter2" not in str(await site.apply(file, result="invalid"))
+
+
 async def test_only_what_the_file_names_is_changed(site: Site) -> None:
     await site.apply(EVERYTHING)
     file = sales(
@@ -259,6 +284,24 @@ async def test_an_inherited_discard_needs_the_option(site: Site) -> None:
     assert await site.export() == before
     await site.apply(file, "--allow-discard")
     assert "message_ttl_ms: 1h" in await site.export()
+
+
+async def test_policies_that_reach_a_new_peer_need_the_option() -> None:
+    async with sites("east", "west") as (east, west):
+        await Site(east.node).apply(sales("topics: {orders: {subscriptions: [s]}}"))
+        empty = Site(west.node)
+        both = "replication_clusters: 'east,west'"
+        await empty.apply(sales(f"policies: {{{both}}}"), "--dry-run", result="planned")
+        for section in (
+            f"policies: {{{both}, message_ttl_ms: 1s}}",
+            f"policies: {{{both}, retention_minutes: 0}}",
+            f"policies: {{{both}}}, topics: {{orders: {{policies: {{message_ttl_ms: 1s}}}}}}",
+        ):
+            (discard,) = (await empty.apply(sales(section), result="refused"))["discards"]
+            assert "at east," in discard["text"]
+        file = sales(f"policies: {{{both}, message_ttl_ms: 1h}}")
+        await empty.apply(file, "--allow-discard")
+        assert not (await empty.apply(file))["changes"]
 
 
 async def test_a_first_subscription_gets_the_stored_messages(site: Site) -> None:
@@ -368,6 +411,7 @@ async def test_an_export_loads_no_topic_and_leaves_out_what_clients_declare(tmp_
         await admin.queues.create("jobs")
         await admin.policies.set({"message_ttl_ms": "1h"}, topic="jobs")
         await root.subscribe("busy", "live")
+        await admin.queues.create("busy")
         await root.subscribe("busy", "all", consumer_type=ConsumerType.Broadcast, consumer_name="a")
         await admin.topics.create("idle")
         for name in ("queue", "gone"):

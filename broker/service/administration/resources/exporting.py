@@ -102,7 +102,9 @@ async def _topic(services: ResourceServices, name: TopicName) -> Document | None
     subscriptions = await subscriptions_of(services, record)
     partitions = partitions_of(record)
     if QUEUE_SUBSCRIPTION in subscriptions and not partitions and await _is_queue(services, name):
-        return only_policies
+        subscriptions.remove(QUEUE_SUBSCRIPTION)
+        if not subscriptions:
+            return only_policies
     return _section(
         partitions=partitions,
         properties=dict(sorted(record.properties)),

@@ -9,6 +9,7 @@ from broker.service.administration.resources.access_plans import plan_permission
 from broker.service.administration.resources.draft import Draft, differences, limit_name
 from broker.service.administration.resources.policy_plans import (
     cluster_edit,
+    discard_at_new_peers,
     effective,
     inheritance_of,
 )
@@ -173,6 +174,8 @@ async def _plan_namespace(draft: Draft) -> None:
             namespace=draft.name,
             changes=edit.changes,
         )
+    if reason := discard_at_new_peers(draft, inheritance):
+        draft.plan.discards.append(Remark((*draft.path, "policies"), f"{scope}: {reason}"))
     await plan_permissions(draft)
     final = inheritance.states[-1]
     if inheritance.exists and any(state != final for state in inheritance.states):

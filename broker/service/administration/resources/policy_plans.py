@@ -14,9 +14,17 @@ from magnetar.admin.values import PolicyValue
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from tenants.discarding import discard_reasons
 from tenants.errors import PolicyError
-from tenants.policies import SETTINGS, Level, TopicPolicies, check_names, checked_to_store
+from tenants.policies import (
+    SETTINGS,
+    UNLIMITED,
+    Level,
+    TopicPolicies,
+    check_names,
+    checked_to_store,
+)
 
 _TEXT_POLICIES: Final = frozenset(setting.name for setting in SETTINGS if setting.type is str)
+_LOCAL_POLICIES: Final = frozenset(setting.name for setting in SETTINGS if setting.local)
 
 Overrides = Mapping[str, PolicyValue]
 
@@ -121,6 +129,35 @@ class Inheritance(NamedTuple):
     states: Sequence[Overrides]
     topic_stages: Sequence[Stage]
     """For each state, the stage during which it holds."""
+
+
+def discard_at_new_peers(
+    draft: Draft, inheritance: Inheritance, *, topic: Edit | None = None
+) -> str:
+    """Say how the policies of the namespace or a topic can discard messages of added peers.
+
+    They replace the policies there, which this cluster does not know yet.
+    """
+
+    def clusters_of(inherited: Overrides, own: Overrides) -> set[str]:
+        return {*str({**inherited, **own}.get("replication_clusters", "")).split(",")}
+
+    edit = topic or inheritance.edit
+    peers = clusters_of(inheritance.states[-1], edit.after)
+    peers -= {"", draft.services.broker.peers.own_name}
+    if inheritance.exists:
+        peers -= clusters_of(inheritance.states[0], edit.before)
+    if not peers:
+        return ""
+    defaults = draft.services.defaults
+    shared = {name: value for name, value in edit.after.items() if name not in _LOCAL_POLICIES}
+    assumed = {"retention_minutes": UNLIMITED}
+    reasons = discard_reasons(
+        effective(defaults, assumed, {}), effective(defaults, assumed, shared)
+    )
+    if not reasons:
+        return ""
+    return f"its policies replace any at {', '.join(sorted(peers))}, where perhaps {reasons[0]}"
 
 
 async def inheritance_of(draft: Draft) -> Inheritance:

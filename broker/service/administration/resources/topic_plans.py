@@ -11,6 +11,7 @@ from broker.service.administration.resources.draft import Draft, differences, li
 from broker.service.administration.resources.policy_plans import (
     Inheritance,
     Overrides,
+    discard_at_new_peers,
     edit_of,
     effective,
     inheritance_of,
@@ -103,6 +104,8 @@ class _TopicPlan:
             position = safe_position(services.defaults, inheritance.states, edit)
             stage = inheritance.topic_stages[position]
             await self._note_discards(path, inheritance.states[0], stored)
+        if reason := discard_at_new_peers(draft, inheritance, topic=edit):
+            self._discards(path, reason)
         if not edit.changes:
             return
         await services.permit(Resource.of(self.name), "policies.set")
@@ -145,13 +148,18 @@ class _TopicPlan:
             limit_name("max_topics_per_namespace", self.draft.scope): count,
         }
 
+    def _check_partitions(self, partitions: int) -> None:
+        check_partitions(partitions)
+        # The suffix can make the name too long.
+        TopicName.parse(self.name.with_partition(partitions - 1).full)
+
     async def _plan_creation(self) -> None:
         services = self.draft.services
         await services.permit(Resource.of(self.name), "topics.create")
         if stores_state(self.name):
             await services.broker.internal_topics.refuse("create", self.name)
         if partitions := self.wanted.get("partitions", 0):
-            check_partitions(partitions)
+            self._check_partitions(partitions)
             check_partitions_keep_order(self.name, self.after, partitions)
         self.draft.add(
             self.path,
@@ -174,7 +182,7 @@ class _TopicPlan:
             raise InvalidArgument(
                 f"{self} is not partitioned, which cannot change; remove the line"
             )
-        check_partitions(partitions)
+        self._check_partitions(partitions)
         check_partitions_keep_order(self.name, self.after, max(partitions, current))
         self.draft.require_level(RESIZING)
         await services.permit(Resource.of(self.name), "topics.resize")

@@ -12,7 +12,6 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.admin import Admin
 from magnetar.admin.resource_document import Change, Document, Plan, Remark, Stage, section_of
@@ -83,9 +82,10 @@ def _step(admin: Admin, change: Change, document: Document) -> Step:
 def _password_in(variable: str) -> str:
     password = os.environ.get(variable, "")
     if not (password.isprintable() and 0 < len(password.encode()) <= MAX_PASSWORD_BYTES):
+        # The name is not quoted, because a template may have replaced it with the password.
         raise InvalidArgument(
-            f"the environment variable {quoted(variable)} has no password for the new user; set it"
-            f" to 1 to {MAX_PASSWORD_BYTES:,} bytes of printable characters"
+            "the environment variable that password_env names has no password for the new user;"
+            f" set it to 1 to {MAX_PASSWORD_BYTES:,} bytes of printable characters"
         )
     return password
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import unicodedata
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import fields
 from typing import Any, Final
 
+from magnetar.abridge import quoted
 from magnetar.admin.resource_document import (
     PAGE_NAMES,
     VERSION,
@@ -96,6 +98,15 @@ def _exceeded_limits(plan: Plan) -> Iterator[Remark]:
         yield Remark(change.path, f"the file exceeds {limit} by {excess:,}; raise the limit")
 
 
+def _repeated_users(scope: str, users: Document) -> Iterator[Remark]:
+    """Find two names of one user. A broker cannot, because it gets only a page of them."""
+    spellings: dict[str, str] = {}
+    for name in users:
+        if spellings.setdefault(unicodedata.normalize("NFC", name), name) != name:
+            text = f"the file has user {quoted(name)} in another spelling too; keep one"
+            yield Remark((*path_of(scope), "users", name), text)
+
+
 class _Planner:
     def __init__(self, transport: Transport, document: Document) -> None:
         self._transport = transport
@@ -115,6 +126,7 @@ class _Planner:
         """Plan a scope with its users or topics, and return its `Plan.inheritors`."""
         section = section_of(self._document, scope)
         own = {key: value for key, value in section.items() if key not in _CONTENTS}
+        self.plan.mistakes += _repeated_users(scope, section.get("users", {}))
         try:
             inheritors = await self._add(scope, own)
             for page in _pages(section.get("users", {})):
