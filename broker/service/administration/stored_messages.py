@@ -13,6 +13,7 @@ from broker.service.administration.limits import (
     PEEK_READ_BYTES,
 )
 from broker.topic.forwarding.copies import view_of
+from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
 from broker.topic.schedule.runs.due import Due
 from broker.topic.state.cursor import full_mask
@@ -116,7 +117,8 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     """
     entry = await entry_of(topic, position)
     index = max(position.batch_index, 0)
-    return message_of(entry, view_of(entry), index, TopicName.parse(topic.name))
+    view = entry.view() if entry.picked else view_of(entry)
+    return message_of(entry, view, index, TopicName.parse(topic.name))
 
 
 async def position_at(topic: Topic, offset: int) -> MessagePosition:
@@ -128,6 +130,13 @@ async def position_at(topic: Topic, offset: int) -> MessagePosition:
             f"{topic.name} has no offset {offset} yet; its next message gets offset {end}"
         )
     entry = await log.next_stored(await log.before_ordinal(offset))
+    run = log.compacted_run
+    if run is not None and offset < min(run.horizon, end if entry is None else entry.first_ordinal):
+        # The latest values outlive their ledgers.
+        compacted = CompactedLog(log)
+        kept = await compacted.next_readable(await compacted.before_ordinal(offset))
+        if kept is not None and (entry is None or kept.first_ordinal < entry.first_ordinal):
+            entry = kept
     if entry is None or offset < entry.first_ordinal:
         remedy = (
             "it has no later message"
@@ -143,10 +152,13 @@ async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:
     log, name = topic.log, TopicName.parse(topic.name)
     shown = f"{position.ledger_id}:{position.entry_id}"
     check_ledger_of(topic, position)
-    if log.was_trimmed(position.ledger_id):
-        raise MessageNotFound(f"message {shown} of {name.full} was deleted or never existed")
     try:
-        entry = await log.entry_at(position.ledger_id, position.entry_id)
+        if log.was_trimmed(position.ledger_id):
+            entry = await CompactedLog(log).compacted_entry(position)
+        else:
+            entry = await log.entry_at(position.ledger_id, position.entry_id)
+        if entry is None:
+            raise MessageNotFound(f"message {shown} of {name.full} was deleted or never existed")
         if isinstance(entry, AbortedEntry) or entry.first_ordinal >= log.stable_ordinal:
             raise InvalidArgument("it is aborted, or waits for the end of a transaction")
         index = max(position.batch_index, 0)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import sys
@@ -13,7 +14,10 @@ from magnetar import InitialPosition, MessageId
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, MessageNotFound
 from magnetar.sync import Client
+from tests.broker.access import guarded
 from tests.client.cli.admin_shell import shell
+from tests.support.cluster import InProcessCluster
+from tests.support.waiting import eventually
 
 __all__ = ["shell"]
 
@@ -115,3 +119,37 @@ def test_a_malformed_offset_gets_the_right_form(shell) -> None:
             error = shell.error(line)
             assert isinstance(error, InvalidArgument)
             assert "offset:40" in str(error)
+
+
+async def test_a_compacted_value_is_found_after_its_ledger_was_deleted() -> None:
+    async with (
+        InProcessCluster() as cluster,
+        cluster.broker("b1") as node,
+        guarded.client(node) as client,
+    ):
+        admin = client.admin
+        async with await client.create_producer("t") as producer:
+            ids = [await producer.send(b"a", partition_key="a")]
+            ids += await asyncio.gather(
+                *(producer.send(key.encode(), partition_key=key) for key in "aaba")
+            )
+        assert ids[3].batch_index
+        await admin.subscriptions.create("t", "s", start=InitialPosition.Earliest)
+        await admin.topics.unload("t")
+        await admin.topics.compact("t")
+        topic = await node.broker.existing_topic("t")
+        await eventually(lambda: topic.log.compacted_run)
+        await admin.subscriptions.skip("t", "s", 5)
+
+        async def is_deleted() -> bool:
+            await topic.maintain()
+            return topic.log.was_trimmed(ids[3].ledger_id)
+
+        await eventually(is_deleted)
+        assert await admin.messages.id_at("t", 3) == ids[3]
+        assert (await admin.messages.get("t", ids[3])).data == b"b"
+        with pytest.raises(MessageNotFound, match=r"next stored offset is [12]"):
+            await admin.messages.id_at("t", 0)
+        for replaced in ids[:3]:
+            with pytest.raises(MessageNotFound):
+                await admin.messages.get("t", replaced)
