@@ -15,6 +15,8 @@ from tests.lifecycle.steps import STEPS, Step
 from tests.lifecycle.steps.backing_up import back_up_running, move_to_new_cluster
 from tests.lifecycle.steps.backlogs import create_subscription
 from tests.lifecycle.steps.consuming import subscribe, work
+from tests.lifecycle.steps.inspecting import check_events
+from tests.lifecycle.steps.kafka import check_offsets
 from tests.lifecycle.steps.mqtt import check_displays, connect_all_devices
 from tests.lifecycle.steps.offloading import change_offloading, check_no_leftovers
 from tests.lifecycle.steps.publishing import release_delayed
@@ -24,7 +26,7 @@ from tests.lifecycle.steps.restoring import back_up
 from tests.lifecycle.steps.retaining import create_log
 from tests.lifecycle.steps.topics import create_topic
 from tests.lifecycle.steps.users import check_access
-from tests.lifecycle.verdict import TIMEOUT_S, Violation
+from tests.lifecycle.verdict import TIMEOUT_S, TWICE, Violation, require
 from tests.lifecycle.world import LOGS, NAMESPACE, SUBSCRIPTIONS, TOPICS, Shape, World
 
 EMPHASES = (0.2, 1, 1, 3)
@@ -167,6 +169,7 @@ async def _finish(world: World) -> None:
     await check_all(world)
     if world.replicating:
         await check_standby(world)
+    await check_offsets(world)
     await _check(world)
     for subscription in world.model.subscriptions:
         await work(world, subscription, lambda subscription=subscription: not subscription.owed)
@@ -175,3 +178,6 @@ async def _finish(world: World) -> None:
     await connect_all_devices(world)
     await check_all(world)
     await check_no_leftovers(world)
+    require(not world.reused_names, TWICE, "; ".join(world.reused_names[:3]))
+    for site in world.current_sites:
+        await check_events(site)

@@ -112,6 +112,8 @@ class World:
         self.followers: list[Follower] = []
         self.queue_workers: dict[tuple[Site, str], QueueWorker] = {}
         self.displays: dict[Site, Display] = {}
+        self.offsets: dict[Site, dict[str, int]] = {site: {} for site in self.sites}
+        """The offset of each message id, on which all readers and consumers must agree."""
         self.names: dict[Site, dict[str, int]] = {site: {} for site in self.sites}
         """The message that each id and offset was first seen with. A restore does not reset it."""
         self.reused_names: list[str] = []
@@ -154,7 +156,11 @@ class World:
         require(not found, MANUAL, f"{who} shows {listed(found)}, which are not committed")
 
     def note_ids(self, site: Site, messages: Iterable[Message]) -> None:
-        self.note_names(site, map(Sighting.of, messages))
+        for message in messages:
+            self.note_names(site, [Sighting.of(message)])
+            name = f"{Sighting.of(message).name} at {site}"
+            if (first := self.offsets[site].setdefault(name, message.offset)) != message.offset:
+                self.reused_names.append(f"{name} has the offsets {first} and {message.offset}")
 
     def note_names(self, site: Site, sightings: Iterable[Sighting]) -> None:
         for number, name in sightings:

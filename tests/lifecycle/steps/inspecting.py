@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 from magnetar.admin.admin import transport_of
+from magnetar.admin.pages import PageRequest
 from magnetar.admin.resource_document import section_of
 from magnetar.cli.resources.requests import export_document, plan_document
 from magnetar.cli.resources.yaml_file import format_file, parse_file
 from magnetar.topic import TopicName
+from metadata.events import MAX_EVENTS
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import COLOURS, Subscription, Topic, colour_of
+from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import step, subscriptions, topics
 from tests.lifecycle.verdict import LOST, MANUAL, listed, repeat_check, require
 from tests.lifecycle.world import World, full, number_of
@@ -87,5 +92,19 @@ async def _check_export(world: World, topic: Topic) -> None:
         plan = await plan_document(transport, file.document)
         found = [*file.mistakes, *plan.mistakes, *plan.discards, *plan.changes]
         require(not found, MANUAL, f"applying an export gives {found}")
+
+    await repeat_check(check)
+
+
+async def check_events(site: Site) -> None:
+    """Check that the servers that have joined and not left are those that run."""
+
+    async def check() -> None:
+        runs = Counter[str]()
+        history = await site.admin.events.list(page=PageRequest(limit=MAX_EVENTS))
+        for event in history.events:
+            runs[event.subject] += event.kind.endswith("_joined") - event.kind.endswith("_left")
+        running = Counter([*site.cluster.brokers, *site.cluster.bookies])
+        require(runs == running, MANUAL, f"the events of {site} give {runs}, not {running}")
 
     await repeat_check(check)

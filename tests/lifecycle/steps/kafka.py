@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+
+from kafka.record import MemoryRecords
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
@@ -16,6 +18,7 @@ from broker.protocols.kafka.messages.topics import (
     IncrementalAlterConfigsRequest,
 )
 from magnetar.entry import kafka
+from magnetar.errors import MessageNotFound, OperationTimeout
 from magnetar.murmur3 import murmur3_32
 from magnetar.topic import TopicName
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS
@@ -34,6 +37,7 @@ from tests.lifecycle.steps.retaining import JUMPS_MS, MAX_AHEAD_MS, pass_time
 from tests.lifecycle.verdict import (
     LOST,
     MANUAL,
+    TWICE,
     Violation,
     attempts,
     listed,
@@ -69,6 +73,57 @@ async def _at_leader(
             if result.error not in RETRIABLE:
                 raise Violation(MANUAL, f"a Kafka client cannot use {name}: {result}")
     raise Violation(MANUAL, f"no broker leads {name}: {result}")
+
+
+async def check_offsets(world: World) -> None:
+    """Check that the SDK, `id_at` and a Kafka client agree on the offsets of some messages."""
+
+    async def check(topic: object, *, compacted: bool) -> None:
+        messages = []
+        operator = world.active.operator
+        async with operator.create_reader(full(topic), read_compacted=compacted) as reader:
+            with suppress(OperationTimeout):  # A sample is enough.
+                while await reader.has_message_available():
+                    messages += await reader.read_many(timeout_millis=1_000)
+        world.note_ids(world.active, messages)
+        for message in messages[:: len(messages) // 2 or 1]:
+            try:
+                found = await world.admin.messages.id_at(message.topic_name, message.offset)
+                stored = await world.admin.messages.get(message.topic_name, found)
+            except MessageNotFound as error:  # If retention has just run, the next attempt passes.
+                raise Violation(MANUAL, f"a reader got a message, but {error}") from None
+            where = f"offset {message.offset} of {message.topic_name}"
+            require(found == message.message_id, TWICE, f"{where}: {found}, {message.message_id}")
+            require(stored.data == message.data, TWICE, f"`get` has {stored.data} at {where}")
+            if compacted:
+                name = TopicName.parse(message.topic_name)
+                fetch = partial(_fetch_at, name=name, offset=message.offset)
+                fetched = await _at_leader(world.active, "root", name, fetch)
+                if not fetched.records and message.offset < fetched.high_watermark:
+                    continue  # The tenant has reached its dispatch rate.
+                value = _value_at(fetched.records, message.offset)
+                require(value == message.data, TWICE, f"a Kafka client gets {value} at {where}")
+
+    for topic in (*world.model.topics.values(), *world.model.logs.values()):
+        for compacted in (False, True):
+            await repeat_check(partial(check, topic, compacted=compacted))
+
+
+def _value_at(content: bytes, offset: int) -> bytes | None:
+    """Find a value with kafka-python's parser, which allows the gaps that compaction leaves."""
+    for batch in wire.batches_in(content):
+        header = kafka.header_of(batch)
+        plain = kafka.encode(header._replace(attributes=0), kafka.decompressed(batch, header))
+        for record in MemoryRecords(plain).next_batch():
+            if record.offset == offset:
+                return record.value or b""
+    return None
+
+
+async def _fetch_at(client: RawClient, *, name: TopicName, offset: int):
+    request = wire.fetch(name.base.local, [offset] * (max(name.partition, 0) + 1))
+    del request.topics[0].partitions[:-1]
+    return (await client.call(request)).topics[0].partitions[0]
 
 
 @step(4, open_topics)

@@ -230,6 +230,7 @@ async def rebuild_standby(world: World, site: Site) -> None:
     world.backups.pop(site, None)
     await _put_back(world, site, nothing)
     world.names[site].clear()
+    world.offsets[site].clear()
     await site.admin.clusters.rename(site.name)
     await site.admin.clusters.create(world.active.name, world.active.url, token=ROOT_TOKEN)
     await _after_restore_beside_peer(world, site, nothing)
