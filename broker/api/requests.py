@@ -455,6 +455,8 @@ class Access:
     """True if a protocol handler has generated the name, so it may have the reserved prefix."""
     at_leader: bool = False
     """If true, the topic must exist, and this broker must be its leader."""
+    checks_quota: bool = False
+    """If true, the producer is refused while a quota would reject its batches."""
 
 
 SHARED_ACCESS = Access()

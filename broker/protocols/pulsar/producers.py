@@ -211,9 +211,13 @@ class Producer:
             waiting,
             takes_name_over=is_generated,
             has_generated_name=is_generated,
+            checks_quota=True,
         )
         schema = schema_of(request.schema)
         principal = self._producers.login.principal_for(self)
+        if request.initial_subscription:  # first, because opening can fence another producer
+            resource = Resource.of(TopicName.parse(topic), text(request.initial_subscription))
+            await broker.permit(principal, "subscriptions.create", resource)
         try:
             self._session = session = await broker.open_producer(
                 principal=principal,
@@ -232,8 +236,6 @@ class Producer:
         session.stops_at_refusal = True
         self._account.tenant = TopicName.parse(session.topic).tenant
         self._traffic = principal.traffic(session.topic)
-        if (refusal := session.quota_refusal()) is not None:
-            raise refusal
         if request.initial_subscription:
             await self._create_subscription(topic, text(request.initial_subscription))
         return session

@@ -62,8 +62,6 @@ class PublishHost(Protocol):
         delayed: bool,
     ) -> bool: ...
 
-    def quota_refusal(self) -> MagnetarError | None: ...
-
     @property
     def policies(self) -> TopicPolicies: ...
 
@@ -269,10 +267,6 @@ class ProducerSession:
     ) -> bool:
         """See `Renumbering.restart_unless_resent`."""
         return await self._host.restart_unless_resent(self, sequence_id, is_resent, delayed=delayed)
-
-    def quota_refusal(self) -> MagnetarError | None:
-        """Return the error with which the backlog quota would reject a batch now, or None."""
-        return self._host.quota_refusal()
 
     @property
     def policies(self) -> TopicPolicies:

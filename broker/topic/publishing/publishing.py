@@ -307,6 +307,7 @@ class Publishing:
             )
         self._check_name(name, access)
         self._state.sources.check(name, epoch, new_name=new_name)
+        self._check_quota(access)
         self.opening += 1
         try:
             grant = await self.admission.enter(name, access)
@@ -314,6 +315,7 @@ class Publishing:
                 self._host.refuse_if_closing()
                 if begins:
                     self._host.publish_gate.check_open()
+                self._check_quota(access)
                 if is_counted and name not in self.producers and (busy := self._limit_refusal()):
                     raise busy
                 self._check_name(name, access)
@@ -406,8 +408,9 @@ class Publishing:
         except StoreUnavailable:  # the producer's later batches must not wait for the store
             return -1
 
-    def quota_refusal(self) -> MagnetarError | None:
-        return self._host.publish_gate.quota_refusal()
+    def _check_quota(self, access: Access) -> None:
+        if access.checks_quota and (refusal := self._host.publish_gate.quota_refusal()):
+            raise refusal
 
     def add_client(self, client: object) -> ProducerBusy | None:
         """Add one of `clients`, or return an error if that exceeds `max_producers_per_topic`."""
