@@ -17,6 +17,7 @@ The sessions:
 - `client`: what the sessions of a connection share: responses, tasks and flow control.
 - `login`: authenticates a connection, and asks for new credentials before they expire.
 - `lookups`: finds partitions, owners and the topics of a namespace.
+- `topic_watches`: tells pattern consumers about new and deleted topics.
 - `producers`, `consumers`: the producers and consumers of a connection.
 - `unsent`: keeps the messages of a split batch until their consumer has permits.
 - `schemas`: the schemas of topics.

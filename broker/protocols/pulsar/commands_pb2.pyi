@@ -78,6 +78,9 @@ class Command(_message.Message):
     CONNECT_COORDINATOR_FIELD_NUMBER: _builtins.int
     COORDINATOR_CONNECTED_FIELD_NUMBER: _builtins.int
     WATCH_TOPICS_FIELD_NUMBER: _builtins.int
+    TOPICS_WATCHED_FIELD_NUMBER: _builtins.int
+    TOPICS_CHANGED_FIELD_NUMBER: _builtins.int
+    CLOSE_TOPIC_WATCH_FIELD_NUMBER: _builtins.int
     type: _builtins.int
     @_builtins.property
     def connect(self) -> Global___Connect: ...
@@ -180,7 +183,13 @@ class Command(_message.Message):
         """Without a code if it succeeded."""
 
     @_builtins.property
-    def watch_topics(self) -> Global___Success: ...
+    def watch_topics(self) -> Global___WatchTopics: ...
+    @_builtins.property
+    def topics_watched(self) -> Global___TopicsWatched: ...
+    @_builtins.property
+    def topics_changed(self) -> Global___TopicsChanged: ...
+    @_builtins.property
+    def close_topic_watch(self) -> Global___CloseTopicWatch: ...
     def __init__(
         self,
         *,
@@ -234,11 +243,14 @@ class Command(_message.Message):
         transaction_ended: Global___TransactionResult | None = ...,
         connect_coordinator: Global___ConnectCoordinator | None = ...,
         coordinator_connected: Global___Error | None = ...,
-        watch_topics: Global___Success | None = ...,
+        watch_topics: Global___WatchTopics | None = ...,
+        topics_watched: Global___TopicsWatched | None = ...,
+        topics_changed: Global___TopicsChanged | None = ...,
+        close_topic_watch: Global___CloseTopicWatch | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_result", b"ack_result", "active_changed", b"active_changed", "add_partitions", b"add_partitions", "add_subscriptions", b"add_subscriptions", "auth_challenge", b"auth_challenge", "auth_response", b"auth_response", "close_consumer", b"close_consumer", "close_producer", b"close_producer", "connect", b"connect", "connect_coordinator", b"connect_coordinator", "connected", b"connected", "consumer_stats", b"consumer_stats", "coordinator_connected", b"coordinator_connected", "deliver", b"deliver", "end_of_topic", b"end_of_topic", "end_transaction", b"end_transaction", "error", b"error", "flow", b"flow", "get_consumer_stats", b"get_consumer_stats", "get_last_id", b"get_last_id", "get_partitions", b"get_partitions", "get_schema", b"get_schema", "get_topics", b"get_topics", "last_id", b"last_id", "lookup", b"lookup", "lookup_result", b"lookup_result", "new_transaction", b"new_transaction", "open_producer", b"open_producer", "partitions", b"partitions", "partitions_added", b"partitions_added", "ping", b"ping", "pong", b"pong", "producer_opened", b"producer_opened", "redeliver", b"redeliver", "register_schema", b"register_schema", "schema_registered", b"schema_registered", "schema_result", b"schema_result", "seek", b"seek", "send", b"send", "send_error", b"send_error", "send_receipt", b"send_receipt", "subscribe", b"subscribe", "subscriptions_added", b"subscriptions_added", "success", b"success", "topics", b"topics", "transaction_begun", b"transaction_begun", "transaction_ended", b"transaction_ended", "type", b"type", "unsubscribe", b"unsubscribe", "watch_topics", b"watch_topics"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_result", b"ack_result", "active_changed", b"active_changed", "add_partitions", b"add_partitions", "add_subscriptions", b"add_subscriptions", "auth_challenge", b"auth_challenge", "auth_response", b"auth_response", "close_consumer", b"close_consumer", "close_producer", b"close_producer", "close_topic_watch", b"close_topic_watch", "connect", b"connect", "connect_coordinator", b"connect_coordinator", "connected", b"connected", "consumer_stats", b"consumer_stats", "coordinator_connected", b"coordinator_connected", "deliver", b"deliver", "end_of_topic", b"end_of_topic", "end_transaction", b"end_transaction", "error", b"error", "flow", b"flow", "get_consumer_stats", b"get_consumer_stats", "get_last_id", b"get_last_id", "get_partitions", b"get_partitions", "get_schema", b"get_schema", "get_topics", b"get_topics", "last_id", b"last_id", "lookup", b"lookup", "lookup_result", b"lookup_result", "new_transaction", b"new_transaction", "open_producer", b"open_producer", "partitions", b"partitions", "partitions_added", b"partitions_added", "ping", b"ping", "pong", b"pong", "producer_opened", b"producer_opened", "redeliver", b"redeliver", "register_schema", b"register_schema", "schema_registered", b"schema_registered", "schema_result", b"schema_result", "seek", b"seek", "send", b"send", "send_error", b"send_error", "send_receipt", b"send_receipt", "subscribe", b"subscribe", "subscriptions_added", b"subscriptions_added", "success", b"success", "topics", b"topics", "topics_changed", b"topics_changed", "topics_watched", b"topics_watched", "transaction_begun", b"transaction_begun", "transaction_ended", b"transaction_ended", "type", b"type", "unsubscribe", b"unsubscribe", "watch_topics", b"watch_topics"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_result", b"ack_result", "active_changed", b"active_changed", "add_partitions", b"add_partitions", "add_subscriptions", b"add_subscriptions", "auth_challenge", b"auth_challenge", "auth_response", b"auth_response", "close_consumer", b"close_consumer", "close_producer", b"close_producer", "connect", b"connect", "connect_coordinator", b"connect_coordinator", "connected", b"connected", "consumer_stats", b"consumer_stats", "coordinator_connected", b"coordinator_connected", "deliver", b"deliver", "end_of_topic", b"end_of_topic", "end_transaction", b"end_transaction", "error", b"error", "flow", b"flow", "get_consumer_stats", b"get_consumer_stats", "get_last_id", b"get_last_id", "get_partitions", b"get_partitions", "get_schema", b"get_schema", "get_topics", b"get_topics", "last_id", b"last_id", "lookup", b"lookup", "lookup_result", b"lookup_result", "new_transaction", b"new_transaction", "open_producer", b"open_producer", "partitions", b"partitions", "partitions_added", b"partitions_added", "ping", b"ping", "pong", b"pong", "producer_opened", b"producer_opened", "redeliver", b"redeliver", "register_schema", b"register_schema", "schema_registered", b"schema_registered", "schema_result", b"schema_result", "seek", b"seek", "send", b"send", "send_error", b"send_error", "send_receipt", b"send_receipt", "subscribe", b"subscribe", "subscriptions_added", b"subscriptions_added", "success", b"success", "topics", b"topics", "transaction_begun", b"transaction_begun", "transaction_ended", b"transaction_ended", "type", b"type", "unsubscribe", b"unsubscribe", "watch_topics", b"watch_topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ack", b"ack", "ack_result", b"ack_result", "active_changed", b"active_changed", "add_partitions", b"add_partitions", "add_subscriptions", b"add_subscriptions", "auth_challenge", b"auth_challenge", "auth_response", b"auth_response", "close_consumer", b"close_consumer", "close_producer", b"close_producer", "close_topic_watch", b"close_topic_watch", "connect", b"connect", "connect_coordinator", b"connect_coordinator", "connected", b"connected", "consumer_stats", b"consumer_stats", "coordinator_connected", b"coordinator_connected", "deliver", b"deliver", "end_of_topic", b"end_of_topic", "end_transaction", b"end_transaction", "error", b"error", "flow", b"flow", "get_consumer_stats", b"get_consumer_stats", "get_last_id", b"get_last_id", "get_partitions", b"get_partitions", "get_schema", b"get_schema", "get_topics", b"get_topics", "last_id", b"last_id", "lookup", b"lookup", "lookup_result", b"lookup_result", "new_transaction", b"new_transaction", "open_producer", b"open_producer", "partitions", b"partitions", "partitions_added", b"partitions_added", "ping", b"ping", "pong", b"pong", "producer_opened", b"producer_opened", "redeliver", b"redeliver", "register_schema", b"register_schema", "schema_registered", b"schema_registered", "schema_result", b"schema_result", "seek", b"seek", "send", b"send", "send_error", b"send_error", "send_receipt", b"send_receipt", "subscribe", b"subscribe", "subscriptions_added", b"subscriptions_added", "success", b"success", "topics", b"topics", "topics_changed", b"topics_changed", "topics_watched", b"topics_watched", "transaction_begun", b"transaction_begun", "transaction_ended", b"transaction_ended", "type", b"type", "unsubscribe", b"unsubscribe", "watch_topics", b"watch_topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -422,18 +434,24 @@ class Features(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     AUTH_REFRESH_FIELD_NUMBER: _builtins.int
+    TOPIC_WATCHES_FIELD_NUMBER: _builtins.int
     PARTITIONS_WITHOUT_CREATION_FIELD_NUMBER: _builtins.int
+    TOPIC_WATCH_RECONCILIATION_FIELD_NUMBER: _builtins.int
     auth_refresh: _builtins.bool
+    topic_watches: _builtins.bool
     partitions_without_creation: _builtins.bool
+    topic_watch_reconciliation: _builtins.bool
     def __init__(
         self,
         *,
         auth_refresh: _builtins.bool | None = ...,
+        topic_watches: _builtins.bool | None = ...,
         partitions_without_creation: _builtins.bool | None = ...,
+        topic_watch_reconciliation: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["auth_refresh", b"auth_refresh", "partitions_without_creation", b"partitions_without_creation"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["auth_refresh", b"auth_refresh", "partitions_without_creation", b"partitions_without_creation", "topic_watch_reconciliation", b"topic_watch_reconciliation", "topic_watches", b"topic_watches"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_refresh", b"auth_refresh", "partitions_without_creation", b"partitions_without_creation"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_refresh", b"auth_refresh", "partitions_without_creation", b"partitions_without_creation", "topic_watch_reconciliation", b"topic_watch_reconciliation", "topic_watches", b"topic_watches"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -724,6 +742,120 @@ class Topics(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Topics: _TypeAlias = Topics  # noqa: Y015
+
+@_typing.final
+class WatchTopics(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    WATCHER_ID_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    PATTERN_FIELD_NUMBER: _builtins.int
+    TOPICS_HASH_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
+    watcher_id: _builtins.int
+    namespace: _builtins.str
+    pattern: _builtins.str
+    topics_hash: _builtins.str
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.int | None = ...,
+        watcher_id: _builtins.int | None = ...,
+        namespace: _builtins.str | None = ...,
+        pattern: _builtins.str | None = ...,
+        topics_hash: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "pattern", b"pattern", "request_id", b"request_id", "topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["namespace", b"namespace", "pattern", b"pattern", "request_id", b"request_id", "topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchTopics: _TypeAlias = WatchTopics  # noqa: Y015
+
+@_typing.final
+class TopicsWatched(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    WATCHER_ID_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    TOPICS_HASH_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
+    watcher_id: _builtins.int
+    topics_hash: _builtins.str
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Empty if the request had the same hash."""
+
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.int | None = ...,
+        watcher_id: _builtins.int | None = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
+        topics_hash: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "topics", b"topics", "topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicsWatched: _TypeAlias = TopicsWatched  # noqa: Y015
+
+@_typing.final
+class TopicsChanged(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WATCHER_ID_FIELD_NUMBER: _builtins.int
+    ADDED_FIELD_NUMBER: _builtins.int
+    DELETED_FIELD_NUMBER: _builtins.int
+    TOPICS_HASH_FIELD_NUMBER: _builtins.int
+    watcher_id: _builtins.int
+    topics_hash: _builtins.str
+    @_builtins.property
+    def added(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def deleted(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        watcher_id: _builtins.int | None = ...,
+        added: _abc.Iterable[_builtins.str] | None = ...,
+        deleted: _abc.Iterable[_builtins.str] | None = ...,
+        topics_hash: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "deleted", b"deleted", "topics_hash", b"topics_hash", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TopicsChanged: _TypeAlias = TopicsChanged  # noqa: Y015
+
+@_typing.final
+class CloseTopicWatch(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    WATCHER_ID_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.int
+    watcher_id: _builtins.int
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.int | None = ...,
+        watcher_id: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "watcher_id", b"watcher_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CloseTopicWatch: _TypeAlias = CloseTopicWatch  # noqa: Y015
 
 @_typing.final
 class OpenProducer(_message.Message):

@@ -13,13 +13,13 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.consumers import Consumers, Seeks
-from broker.protocols.pulsar.errors import error_fields
 from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.outbound import METADATA_BYTES
 from broker.protocols.pulsar.producers import Producers
 from broker.protocols.pulsar.schemas import Schemas
+from broker.protocols.pulsar.topic_watches import TopicWatches
 from broker.protocols.pulsar.transactions import Transactions
 from broker.protocols.tcp_port import OpenConnection, certificate_of
 from magnetar import __version__
@@ -54,6 +54,7 @@ class PulsarConnection(asyncio.Protocol):
         self._schemas = Schemas(client, login)
         self._producers = Producers(client, login)
         self._consumers = Consumers(client, login, self._schemas, self._seeks)
+        self._watches = TopicWatches(client, login)
         client.on_drained = self._consumers.resume
         self._connections.add(client)
         client.spawn(self._keep_alive())
@@ -63,6 +64,7 @@ class PulsarConnection(asyncio.Protocol):
         self.client.closed()
         self._producers.connection_lost()
         self._consumers.connection_lost()
+        self._watches.connection_lost()
         free_when_unused(self, self.client)
 
     def resume_writing(self) -> None:
@@ -119,7 +121,11 @@ class PulsarConnection(asyncio.Protocol):
             server_version=f"Magnetar {__version__}",
             protocol_version=min(request.protocol_version, PROTOCOL_VERSION),
             max_message_bytes=client.max_message_bytes,
-            features={"partitions_without_creation": True},
+            features={
+                "partitions_without_creation": True,
+                "topic_watches": True,
+                "topic_watch_reconciliation": True,
+            },
         )
 
     async def _refresh(self, response: pb.AuthExchange) -> None:
@@ -158,12 +164,9 @@ class PulsarConnection(asyncio.Protocol):
             "add_partitions": transactions.add_partitions,
             "add_subscriptions": transactions.add_subscriptions,
             "end_transaction": transactions.end,
-            "watch_topics": self._unsupported,
+            "watch_topics": self._watches.watch,
+            "close_topic_watch": self._watches.close,
         }
-
-    def _unsupported(self, request: pb.Success) -> None:
-        error = NotSupported("watches of topic lists are not supported")
-        self.client.send("error", request_id=request.request_id, **error_fields(error))
 
     # --- keeping alive
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 
 from broker.access.rules import Resource
@@ -11,13 +12,28 @@ from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.service.administration.listing import split_namespace
-from magnetar.errors import ConnectionFailed, InvalidArgument, ResourceNotFound, TopicNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    InvalidTopicName,
+    ResourceNotFound,
+    TopicNotFound,
+)
 from magnetar.topic import TopicName
 from metadata.brokers import PULSAR, broker_at, listener_key
 
 PARTITIONS_FOUND, PARTITIONS_FAILED = 0, 1
 OWNER_FOUND, OWNER_FAILED = 1, 2
 PERSISTENT_TOPICS, NON_PERSISTENT_TOPICS = 0, 1
+
+
+def partition_names(partitions_by_topic: Mapping[str, int]) -> list[str]:
+    """Return the topics as Pulsar lists them: each partition, and each topic without partitions."""
+    return [
+        TopicName.parse(name).with_partition(number).full if partitions else name
+        for name, partitions in sorted(partitions_by_topic.items())
+        for number in range(partitions or 1)
+    ]
 
 
 class Lookups:
@@ -58,8 +74,12 @@ class Lookups:
         if topic.startswith(f"{PULSAR_ASSIGNMENT}-partition-"):
             address = await self._broker.transactions.pulsar_endpoint(principal)
         else:
-            found = await self._broker.lookup_with_probe(principal, topic)
-            topic, address = str(found.topic), found.owner_address
+            try:
+                address = (await self._broker.lookup_with_probe(principal, topic)).owner_address
+            except (InvalidTopicName, TopicNotFound):
+                # A watcher looks up its pattern as if it were a topic, and any broker can serve it.
+                # A producer or consumer gets the error when it opens.
+                address = str(self._broker.address)
         brokers = self._broker.directory.all()
         owner = broker_at(brokers, address)
         url, tls_url = ("", "") if owner is None else owner.pulsar_urls(listener)
@@ -93,12 +113,7 @@ class Lookups:
                 found |= await self._broker.list_topics(self._login.principal, namespace)
             if request.mode != PERSISTENT_TOPICS:
                 found |= dict.fromkeys(await self._non_persistent_topics(namespace), 0)
-        names = [
-            TopicName.parse(name).with_partition(number).full if partitions else name
-            for name, partitions in sorted(found.items())
-            for number in range(partitions or 1)
-        ]
-        self._client.send("topics", request_id=request.request_id, topics=names)
+        self._client.send("topics", request_id=request.request_id, topics=partition_names(found))
 
     async def _non_persistent_topics(self, namespace: str) -> list[str]:
         resource = Resource(*split_namespace(namespace))

@@ -7,6 +7,7 @@ from random import Random
 import aiohttp
 import pytest
 
+from broker.api.requests import AccessMode
 from broker.protocols.pulsar.errors import Code
 from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
@@ -76,7 +77,6 @@ async def test_what_is_not_supported_is_refused_and_creates_nothing():
             await refusal(client.subscribe(TOPIC, subscription="")),
             await refusal(client.open_producer("no://such/name")),
             await refusal(client.open_producer(TOPIC, access_mode=9)),
-            await refusal(client.request("watch_topics")),
         ]
         node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
         codes.append(await refusal(client.open_producer(TOPIC)))
@@ -333,3 +333,19 @@ async def test_the_console_shows_the_compaction_of_a_topic():
                 return "Compaction: <b>success</b>" in await response.text()
 
         await eventually(is_shown)
+
+
+async def test_a_producer_that_a_quota_refuses_fences_nobody():
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC, access_mode=AccessMode.EXCLUSIVE)
+        await sdk.admin.subscriptions.create(TOPIC, "s")
+        client.publish(bytes(3000))
+        await client.expect("send_receipt")
+        quota = {"backlog_quota_bytes": 1000, "backlog_quota_policy": "producer_reject"}
+        await sdk.admin.policies.set(quota, topic=TOPIC)
+        await eventually(node.broker.registry.get(TOPIC).publish_gate.quota_refusal)
+
+        opening = client.open_producer(TOPIC, 2, access_mode=AccessMode.EXCLUSIVE_WITH_FENCING)
+
+        assert await refusal(opening) is Code.QUOTA_EXCEEDED
+        assert len((await sdk.admin.topics.stats(TOPIC)).producers) == 1
