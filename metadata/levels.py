@@ -153,6 +153,8 @@ COMPARED_SCHEDULES: Final = 14
 """The format version from which a topic stores cancellations for peers that are restored."""
 EVENTS: Final = 14
 """The format version that adds the history of events. An older backup would copy it."""
+CLEARED_DELAYED: Final = 14
+"""The format version from which a subscription stores which delayed messages it has cleared."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

@@ -44,6 +44,7 @@ def _kept(policies: TopicPolicies) -> dict[str, float]:
         "retention deletes compacted values": not (is_limited and policies.expires_compacted),
         "the time to live is shorter": policies.message_ttl_ms or inf,
         "expired messages no longer become dead letters": policies.dead_letter_expired,
+        "clearing a backlog drops delayed messages": not policies.clear_backlog_drops_delayed,
         "expiry resumes": policies.expiry_suspended,
         "the backlog quota evicts by size": _bound(policies.backlog_quota_bytes, applies=evicts),
         "the backlog quota evicts by age": _bound(policies.backlog_quota_age_ms, applies=evicts),

@@ -416,6 +416,13 @@ class TopicPolicies:
         " and MQTT sessions are suspended, such as after a restore.",
         local=True,
     )
+    clear_backlog_drops_delayed: bool = _setting(
+        PolicyGroup.BACKLOG,
+        False,
+        "Whether clearing a subscription's backlog also drops the delayed messages that wait at"
+        " that moment, for that subscription.",
+        local=True,
+    )
     backlog_quota_bytes: int = _setting(
         PolicyGroup.BACKLOG,
         UNLIMITED,

@@ -146,6 +146,7 @@ class Topic:
             counters=counters.schedules,
             memory=context.schedule_memory,
             replication=self.state.replication,
+            departures=self.state.cleared,
         )
         self.replication = TopicReplication(Replica(self, self.state, context.site))
         self.publishing = Publishing(
@@ -271,6 +272,10 @@ class Topic:
     def subscription_names(self) -> list[str]:
         """Return the subscription names that clients see. A broadcast group is listed once."""
         return broadcast_groups.shown_names(self.state.subscriptions)
+
+    def scheduled_for(self, subscription: Subscription) -> int:
+        """Return the number of waiting delayed messages that a subscription has not cleared."""
+        return max(self.schedule.unlogged - subscription.cleared_messages, 0)
 
     def queue_hosts(self) -> Mapping[str, Subscription]:
         """Return the subscriptions by name, without readers.
@@ -530,6 +535,8 @@ class Topic:
         self.maintain_features()
         self.holds.refresh()
         self.skipped.maintain()
+        if not self.schedule.unlogged:
+            self.state.cleared.schedule_emptied()
         with limited_wait():
             await self._expire_backlogs()
         self.expiry_timer.check_soon()

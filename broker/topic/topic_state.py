@@ -28,6 +28,7 @@ from broker.topic.state.state_records import (
     Checkpoint,
     ConsumersCounted,
     CursorReset,
+    DelayedCleared,
     EpochPassed,
     FilterSet,
     ForwardPlanned,
@@ -50,6 +51,7 @@ from broker.topic.state.state_records import (
 from broker.topic.state.transaction_records import MessagesReleased, ParticipantRecord
 from broker.topic.state.transaction_state import Ranges, range_records
 from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.cleared_subscriptions import ClearedSubscriptions
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.load_admission import before_replay
 from ledger.position import BEFORE_FIRST, Position
@@ -97,6 +99,7 @@ class TopicState:
         self._make = make
         self._on_failed = on_failed
         self.subscriptions: Subscriptions[Subscription] = Subscriptions()
+        self.cleared = ClearedSubscriptions(self.subscriptions)
         self.sources = Deduplication(limits.remembered_batches, limits.automatic_sources)
         self.access = ProducerAccess(limits.waiting_producers_per_topic, clock.wall_ms)
         self.schedule = SchedulePositions(limits)
@@ -188,6 +191,7 @@ class TopicState:
                 count=header.count,
                 transaction_id=transaction_of(batch, header),
             )
+        self.cleared.replayed(prefix.first_ordinal, body)
         self._log.offsets.appended(batch, prefix.append_time_ms)
         self._log.priorities.stored(position.ledger_id, position.entry_id, batch, header)
         end = prefix.first_ordinal + header.count
@@ -245,6 +249,8 @@ class TopicState:
                     record.end_ordinal,
                     record.size_bytes,
                 )
+            case DelayedCleared():
+                self.cleared.apply(record)
             case PrioritiesMarked():
                 self._log.priorities.apply(record)
             case FeatureRecord():
@@ -362,6 +368,8 @@ class TopicState:
         for part in in_parts(self.sources.take_changes()):
             self.write(SourcesAdvanced(part), lambda _error: None)
         for record in (*self.replication.changes(), *self.schedule.changes(self._log.fired)):
+            self.write(record, lambda _error: None)
+        for record in self.cleared.changes():
             self.write(record, lambda _error: None)
         length = self._log_length()
         if length is not None:

@@ -354,6 +354,20 @@ CATALOG = (
         symptom="the object store of .* keeps",
     ),
     Mutant(
+        "clearing_drops_later_delayed",
+        "a cleared backlog also loses the next delayed batch",
+        (
+            Change(
+                "broker/topic/subscriptions/cleared.py",
+                "if place[:2] <= through)",
+                "if place[:2] <= (through[0], through[1] + 1))",
+            ),
+        ),
+        sites=1,
+        steps=("publish", "create_subscription", "clear_delayed"),
+        symptom="lacks",
+    ),
+    Mutant(
         "search_passes_a_store_that_is_down",
         "O4: a failed request to the object store is taken for a lost ledger",
         (

@@ -52,6 +52,7 @@ _NOT_PER_PORT = {
     "The schema registry applies it to new schemas, which most protocols cannot send.": """
         schema_compatibility schema_auto_update""",
     "It refuses a call of an administrator, not a client of a port.": f"{OF_TENANT}max_users",
+    "It changes an admin call, which gRPC and REST share.": "clear_backlog_drops_delayed",
     "It is an option of one protocol.": """
         mqtt_joins_amq_topic kafka_delay_headers kafka_replication_factor kafka_configs
         rocketmq_group_order rocketmq_group_start""",

@@ -36,6 +36,7 @@ DISCARDING = [
     ("retention_minutes=7d", "retention_deletes_compacted=true"),
     ("", "message_ttl_ms=1d"),
     ("dead_letter_expired=true", "dead_letter_expired=false"),
+    ("", "clear_backlog_drops_delayed=true"),
     ("expiry_suspended=true", "expiry_suspended=false"),
     ("backlog_quota_bytes=1GB", EVICTS),
     (EVICTS, "backlog_quota_bytes=0"),

@@ -163,6 +163,7 @@ def apply(subscription: Subscription, record: AcknowledgementsPending) -> None:
     for one in record.entries:
         subscription.acknowledge_skipped(StoredEntry(*one[:4], 0, b""), one.mask)
     subscription.acknowledge_below(record.floor)
+    subscription.acknowledging.committed()
     subscription.wake()
 
 

@@ -16,6 +16,7 @@ Modules, in reading order:
 - `namespace_deletion`: deletes a namespace with its internal topics
 - `partitioned_operations`: changes all partitions of a topic with a two-phase commit
 - `local_operations`, `operation_values`: each partition's side of that commit, and its messages
+- `clearing`: clears a backlog, with or without its delayed messages
 - `subscribing`: keeps a subscription the same on all partitions
 - `resizing`: adds and removes partitions, and deletes those that have drained
 - `patterns`: records subscriptions that select topics by a name pattern

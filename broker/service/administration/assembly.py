@@ -63,7 +63,7 @@ from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
-from metadata.levels import MQTT_EXCHANGE, SUSPENDED_EXPIRY, TIMED_COMPACTION
+from metadata.levels import CLEARED_DELAYED, MQTT_EXCHANGE, SUSPENDED_EXPIRY, TIMED_COMPACTION
 from metadata.store import MetadataStore
 from serverlib.runtime.tls import TlsSettings
 from tenants.acls import AclAdministration
@@ -265,6 +265,11 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
         raise NotSupported(
             "cannot suspend expiry during an upgrade, because older brokers would ignore that;"
             " try again ten minutes after all brokers were upgraded"
+        )
+    if "clear_backlog_drops_delayed" in names and broker.parts.site.level() < CLEARED_DELAYED:
+        raise NotSupported(
+            "cannot set clear_backlog_drops_delayed during an upgrade, because older brokers would"
+            " ignore it; try again ten minutes after all brokers were upgraded"
         )
     if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
         raise NotSupported(

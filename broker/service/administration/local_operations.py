@@ -9,6 +9,7 @@ import asyncio
 from weakref import WeakValueDictionary
 
 from broker.api.requests import InitialPosition
+from broker.service.administration.clearing import TO_END, clearing_targets, skip_to
 from broker.service.administration.local_subscriptions import (
     Selection,
     delete_selected,
@@ -26,7 +27,7 @@ from broker.topic.retention.truncation import close_ledgers
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions import broadcast_groups
 from broker.topic.subscriptions.agreement import agreed_settings
-from broker.topic.subscriptions.backlog import expire_messages, skip_below, skip_target
+from broker.topic.subscriptions.backlog import expire_messages, skip_target
 from broker.topic.subscriptions.start import kept_from, stored_messages
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
@@ -80,11 +81,15 @@ class LocalOperations:
                     refuse_if_consumed(selected, allowed=amount)
                 return {one.member: 0 for one in selected.subscriptions}
             case OperationKind.SEEK:
-                return {"": await kept_from(log, proposal.initial, proposal.time_ms)}
+                targets = {"": await kept_from(log, proposal.initial, proposal.time_ms)}
+                to_end = proposal.initial is InitialPosition.LATEST and not proposal.time_ms
+                if to_end and any(found.cleared for found in selected.subscriptions):
+                    targets[TO_END] = 1
+                return targets
             case OperationKind.EXPIRE:
                 return {"": max(self._clock.wall_ms() - (amount or 0), 0)}
         if amount is None:
-            return {"": log.end_ordinal}
+            return await clearing_targets(selected.topic, self._broker.resolver)
         return {one.member: skip_target(log, one, amount) for one in selected.subscriptions}
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
@@ -146,17 +151,20 @@ class LocalOperations:
             return 0
         discarded = 0
         for one in selected.subscriptions:
-            if (target := targets.get(one.member, targets.get(""))) is not None:
-                discarded += await self._move(one, operation, target)
+            discarded += await self._move(topic, one, operation, targets)
         return discarded
 
-    async def _move(self, subscription: Subscription, operation: Operation, target: int) -> int:
+    async def _move(
+        self, topic: Topic, subscription: Subscription, operation: Operation, targets: Targets
+    ) -> int:
+        if (target := targets.get(subscription.member, targets.get(""))) is None:
+            return 0
         if operation.kind is OperationKind.SKIP:
-            return await skip_below(subscription, target)
+            return await skip_to(topic, subscription, targets)
         if operation.kind is OperationKind.EXPIRE:
             return await expire_messages(subscription, max(self._clock.wall_ms() - target, 0))
         if subscription.positioning.last_seek != operation.id:
-            await subscription.positioning.seek_ordinal(target)
+            await subscription.positioning.seek_ordinal(target, to_end=TO_END in targets)
             subscription.positioning.last_seek = operation.id
         return 0
 

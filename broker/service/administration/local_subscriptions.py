@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from broker.api.requests import OpenConsumer
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.clearing import clearing_targets, skip_to
 from broker.service.administration.clients.privacy import (
     may_see_clients,
     subscription_without_clients,
@@ -18,7 +19,7 @@ from broker.service.administration.stats import stats_of
 from broker.service.administration.stored_messages import check_ledger_of, peek
 from broker.service.broker import Broker
 from broker.topic.state.subscription_name import group_of
-from broker.topic.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
+from broker.topic.subscriptions.backlog import expire_messages, skip_messages
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
@@ -183,8 +184,10 @@ class LocalSubscriptions:
         await owner.write_checkpoint()
 
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
-        owner, selected = await self._select(topic, subscription, member)
-        return await _sum_over(selected, lambda one: clear_backlog(owner.log, one))
+        owner = await self._broker.existing_topic(topic)
+        targets = await clearing_targets(owner, self._broker.resolver)
+        selected = select(owner, subscription, member).subscriptions
+        return await _sum_over(selected, lambda found: skip_to(owner, found, targets))
 
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""

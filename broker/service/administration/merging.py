@@ -40,6 +40,8 @@ SUMMED: Final = (
     "set_aside_messages",
     "held_keys",
     "draining_keys",
+    "scheduled_messages",
+    "backlog_bytes",
 )
 """The fields of `SubscriptionStats` that are summed."""
 _SUMMED_OF_TOPIC: Final = (
@@ -265,6 +267,8 @@ def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> Subscri
         members=tuple(members),
         backlog_messages=slowest.backlog_messages,
         aborted_messages=slowest.aborted_messages,
+        scheduled_messages=max(member.scheduled_messages for member in members),
+        backlog_bytes=max(member.backlog_bytes for member in members),
     )
 
 
@@ -280,5 +284,7 @@ def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
         blocked=tuple(reasons),
         oldest_backlog_ms=min(filter(None, (one.oldest_backlog_ms for one in parts)), default=0),
         skipped_tags=_sum_of_tags(parts),
+        last_acknowledged_ms=max(part.last_acknowledged_ms for part in parts),
+        last_delivered_ms=max(part.last_delivered_ms for part in parts),
         **sums,
     )

@@ -323,6 +323,10 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
         oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
+        scheduled_messages=topic.scheduled_for(subscription),
+        backlog_bytes=topic.log.index.bytes_from(subscription.cursor.floor) if now.backlog else 0,
+        last_acknowledged_ms=subscription.acknowledging.last_acknowledged_ms,
+        last_delivered_ms=subscription.dispatcher.sender.last_delivered_ms,
         filtered_messages=reader.skipped.messages,
         skipped_tags=reader.skipped.stats(reader.wanted_tags),
         aborted_messages=sum(

@@ -224,6 +224,7 @@ class PartitionCopy:
         for run in finished:
             runs.append(replace(run, ledger_id=await self._context.new_ledger()))
             await self._copy_whole(run.ledger_id, runs[-1].ledger_id)
+        self._state.schedule_covered = log.schedule_covered
         new_ids = []
         for old_id in log.schedule_ledgers:
             if entries := self._ledgers[old_id].entries:

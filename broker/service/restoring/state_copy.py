@@ -15,6 +15,7 @@ from broker.topic.state.state_records import (
     Acknowledged,
     Checkpoint,
     ConsumersCounted,
+    DelayedCleared,
     ForwardPlanned,
     LogLength,
     ScheduleProgress,
@@ -54,7 +55,10 @@ class StateCopy:
     def __init__(self, outcomes: Mapping[int, Status]) -> None:
         self.log = Positions()
         self.schedule = Positions()
+        self.schedule_covered = (-1, -1)
+        """The last schedule record whose messages keep their ids."""
         self.lacks_messages = False
+        self._end_ordinal = 0
         self._outcomes = outcomes
         self._aborted = Ranges()
         self._priorities = PriorityIndex()
@@ -65,6 +69,7 @@ class StateCopy:
         self, ledger_id: int, entry_id: int, ordinal: int, batch: Buffer, header: EntryHeader
     ) -> None:
         """Note an entry at its new position."""
+        self._end_ordinal = ordinal + header.count
         self._priorities.stored(ledger_id, entry_id, batch, header)
         if self._outcomes.get(transaction_of(batch, header)) is Status.ABORTED:
             self._aborted.add(ordinal, ordinal + header.count)
@@ -82,6 +87,8 @@ class StateCopy:
                 positions = self.log if isinstance(record, SourcesAdvanced) else self.schedule
                 sources = tuple(_moved(source, positions) for source in record.sources)
                 return replace(record, sources=sources)
+            case DelayedCleared():
+                return self._cleared(record)
             case TopicEpoch():
                 return TopicEpoch(record.epoch, claimant="", connected=False)
             case SubscriptionCreated():
@@ -93,6 +100,15 @@ class StateCopy:
                     self._committed.append(record)
                 return None
         return None if isinstance(record, _Omitted) else record
+
+    def _cleared(self, record: DelayedCleared) -> DelayedCleared:
+        record = replace(record, counted_record=self.schedule.of(*record.counted_record))
+        if record.through <= self.schedule_covered:
+            return record
+        # The log's entries have the old ids, which would all count as cleared in a replay.
+        return replace(
+            record, through=self.schedule.of(*record.through), counted_ordinal=self._end_ordinal
+        )
 
     def ending(self) -> Iterator[StateRecord]:
         """Yield the records that end the open transactions, and the index of priorities."""

@@ -132,6 +132,7 @@ class Sender:
         self.limits = limits
         self.tracked = tracked
         self.traffic = traffic
+        self.last_delivered_ms = 0
         self.throttle = throttle
         self._clock = clock
         self.mode: Mode
@@ -532,9 +533,11 @@ class Sender:
         self.traffic.count(messages, size_bytes)
         meters = self.host.meters
         meters.outgoing.count(messages, size_bytes)
-        if self.tracked and not redelivered:
-            age_ms = self._clock.wall_ms() - entry.append_time_ms
-            meters.end_to_end_seconds.observe(age_ms / 1000 if age_ms > 0 else 0.0)
+        if self.tracked:
+            self.last_delivered_ms = self._clock.wall_ms()
+            if not redelivered:
+                age_ms = self.last_delivered_ms - entry.append_time_ms
+                meters.end_to_end_seconds.observe(age_ms / 1000 if age_ms > 0 else 0.0)
         if self.throttle.queues and not self.throttle.spend(messages, size_bytes):
             self.budget = 0
         self._served[consumer.consumer_id] = consumer

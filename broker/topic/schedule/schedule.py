@@ -104,6 +104,15 @@ class ScheduleHost(Protocol):
         """Close the topic because of this error."""
 
 
+class Departures(Protocol):
+    """Learns of the messages that leave the schedule."""
+
+    def fired(self, entry: StoredEntry) -> None: ...
+
+    def cancelled(self, position: Position, places: Sequence[SchedulePlace]) -> None:
+        """Handle a stored cancellation. Recovery repeats those after the last checkpoint."""
+
+
 class Schedule:
     def __init__(
         self,
@@ -115,7 +124,9 @@ class Schedule:
         counters: ScheduleCounters,
         memory: ScheduleMemory,
         replication: ReplicationState,
+        departures: Departures,
     ) -> None:
+        self._departures = departures
         self._replication = replication
         self._host = host
         self._log = log
@@ -128,6 +139,7 @@ class Schedule:
         self.core = ScheduleCore()
         self._firing = 0
         """Number of entries of due messages that are being appended to the log."""
+        self._firing_messages = 0
         self._collects_until_s = 0.0
         """The monotonic time until which due messages accumulate before the next log append."""
         self._timer: asyncio.Handle | None = None
@@ -212,6 +224,7 @@ class Schedule:
             self._replication.record_stored(position, new_messages, record.header.copied)
             if isinstance(record, Cancelled):
                 self._replication.cancellation_stored(target.place for target in record.targets)
+                self._departures.cancelled(position, [target.place for target in record.targets])
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
         self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
@@ -252,6 +265,11 @@ class Schedule:
     def count(self) -> int:
         """Number of pending messages."""
         return self.core.count
+
+    @property
+    def unlogged(self) -> int:
+        """Number of messages that are pending, or are being appended to the log."""
+        return self.core.count + self._firing_messages
 
     @property
     def next_due_ms(self) -> int | None:
@@ -306,7 +324,8 @@ class Schedule:
         body = encode_schedule_record(Cancelled(self._header(), targets))
         self.core.cancel(targets)
 
-        def stored(_place: Position) -> None:
+        def stored(position: Position) -> None:
+            self._departures.cancelled(position, [target.place for target in targets])
             self._counters.cancelled_messages += len(targets)
             self._replication.cancellation_stored(target.place for target in targets)
 
@@ -476,6 +495,19 @@ class Schedule:
         """Return the record at this position, if it still exists."""
         return await self._store.entry_at(position)
 
+    async def cancellations(
+        self, after: Position, last: Position
+    ) -> AsyncIterator[Sequence[SchedulePlace]]:
+        """Yield the ids that each record after `after` and up to `last` has cancelled."""
+        while after < last and (
+            entries := await self._store.read_after(after, REPLAY_ENTRIES, REPLAY_BYTES)
+        ):
+            for entry in entries:
+                after = entry.position
+                record = decode_schedule_record(entry.body)
+                if after <= last and isinstance(record, Cancelled):
+                    yield [target.place for target in record.targets]
+
     # --- freeing space
 
     async def maintain(self) -> None:
@@ -623,6 +655,7 @@ class Schedule:
             [due.place for due in taken.messages],
         )
         self._firing += 1
+        self._firing_messages += len(taken.messages)
 
         def stored(result: StoredEntry | MagnetarError) -> None:
             self._fired(taken, result)
@@ -631,9 +664,11 @@ class Schedule:
 
     def _fired(self, taken: Taken, result: StoredEntry | MagnetarError) -> None:
         self._firing -= 1
+        self._firing_messages -= len(taken.messages)
         if isinstance(result, MagnetarError):
             self._host.fail(result)
             return
+        self._departures.fired(result)
         counters = self._counters
         counters.fired_messages += len(taken.messages)
         counters.fired_entries += 1

@@ -179,6 +179,22 @@ class InputsAborted:
     abort_epoch: int = 0
 
 
+@dataclass(frozen=True, slots=True)
+class DelayedCleared:
+    """A record that a subscription drops the delayed messages up to the schedule record `through`.
+
+    `waiting` of them had neither entered the log before `counted_ordinal`, nor been cancelled up
+    to the schedule record `counted_record`. If it is 0, no more are dropped. It needs level
+    `CLEARED_DELAYED`.
+    """
+
+    name: str
+    through: tuple[int, int] = (0, 0)
+    waiting: int = 0
+    counted_ordinal: int = 0
+    counted_record: tuple[int, int] = (0, 0)
+
+
 @dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down every batch
 class StoredBatch:
     """The sequence ids of a producer's batch, and the entry in which it was stored."""
@@ -341,6 +357,7 @@ _Record = (
     | ForwardPlanned
     | Suspected
     | InputsAborted
+    | DelayedCleared
     | ConsumersCounted
     | SeeksCounted
     | EpochPassed
@@ -386,6 +403,7 @@ class _Kind(IntEnum):
     EPOCH_PASSED = 59
     INPUTS_ABORTED = 91
     SOURCES_WITH_TRANSACTIONS = 95
+    DELAYED_CLEARED = 117
 
 
 def _write(record: _Record) -> Writer:
@@ -403,13 +421,9 @@ def _write(record: _Record) -> Writer:
             out.number(record.floor)
             out.bitmaps(record.chunks)
         case CursorReset():
-            out = Writer(_Kind.CURSOR_RESET)
-            out.text(record.name)
-            out.number(record.floor)
+            out = _write_number(_Kind.CURSOR_RESET, record.name, record.floor)
         case FilterSet():
-            out = Writer(_Kind.FILTER_SET)
-            for text in (record.name, record.tags, record.expression):
-                out.text(text)
+            out = Writer(_Kind.FILTER_SET).values(record.name, record.tags, record.expression)
         case OptionsSet():
             out = _write_options(record)
         case Redelivered():
@@ -457,6 +471,9 @@ def _write(record: _Record) -> Writer:
             out.number(record.epoch)
             out.text(record.claimant)
             out.number(int(record.connected))
+        case DelayedCleared():
+            out = Writer(_Kind.DELAYED_CLEARED).values(record.name, *record.through, record.waiting)
+            out.values(record.counted_ordinal, *record.counted_record)
         case InputsAborted():
             out = Writer(_Kind.INPUTS_ABORTED).values(record.name)
             out.ranges(record.ranges).values(record.abort_epoch)
@@ -691,6 +708,13 @@ _READERS: dict[int, Callable[[Reader], _Record]] = {
     _Kind.FAILED: _read_failed,
     _Kind.SUSPECTED: _read_suspected,
     _Kind.INPUTS_ABORTED: lambda data: InputsAborted(data.text(), data.ranges(), data.number()),
+    _Kind.DELAYED_CLEARED: lambda data: DelayedCleared(
+        name=data.text(),
+        through=(data.number(), data.number()),
+        waiting=data.number(),
+        counted_ordinal=data.number(),
+        counted_record=(data.number(), data.number()),
+    ),
     _Kind.SEEKS_COUNTED: lambda data: SeeksCounted(data.text(), data.number()),
     _Kind.EPOCH_PASSED: lambda data: EpochPassed(data.text(), data.number()),
     _Kind.CONSUMERS_COUNTED: lambda data: ConsumersCounted(

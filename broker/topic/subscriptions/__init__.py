@@ -19,6 +19,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `absences`: reserves a disconnected consumer's messages while it may still reconnect.
 - `expected_consumers`: counts the disconnected consumers that may reconnect.
 - `backlog`: skips, clears or expires the backlog on request.
+- `cleared`, `cleared_subscriptions`: drop the delayed messages of a cleared backlog when due.
 - `backlog_expiry`: expires old messages when no consumer is reading them.
 - `dead_letter_recovery`: finishes dead-lettering that the topic's previous broker began.
 - `bounds`: logs a warning when a limit blocks delivery.

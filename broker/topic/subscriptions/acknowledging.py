@@ -82,6 +82,7 @@ class Acknowledging:
         self._limits = limits
         self._clock = clock
         self.durable_floor = floor
+        self.last_acknowledged_ms = 0
         self._through = 0
         """The end of the last cumulative acknowledgement that had to leave out chunks."""
         self._delta = OrdinalBitmap()
@@ -134,6 +135,7 @@ class Acknowledging:
                 )
             )
             return
+        self.last_acknowledged_ms = self._clock.wall_ms()
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
         invalid: InvalidArgument | None = None
         requested = [(self._acknowledge_one, position) for position in individual]
@@ -153,6 +155,10 @@ class Acknowledging:
             self.spawn(self._acknowledge_unknown(unknown, invalid, on_done))
         else:
             self._settle_with(on_done, invalid)
+
+    def committed(self) -> None:
+        """Note that a transaction's acknowledgements have been applied."""
+        self.last_acknowledged_ms = self._clock.wall_ms()
 
     def since_seek(
         self, individual: Sequence[MessagePosition], cumulative: MessagePosition | None

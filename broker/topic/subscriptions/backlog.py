@@ -33,11 +33,6 @@ def skip_target(log: TopicLog, subscription: Subscription, messages: int) -> int
     return min(ordinal_after_unacknowledged(subscription.cursor, messages), log.end_ordinal)
 
 
-async def clear_backlog(log: TopicLog, subscription: Subscription) -> int:
-    """Skip all messages stored so far."""
-    return await skip_below(subscription, log.end_ordinal)
-
-
 async def expire_messages(subscription: Subscription, older_than_ms: int) -> int:
     """Skip the messages appended more than `older_than_ms` ago. Raises InvalidArgument."""
     if older_than_ms < 0:

@@ -15,7 +15,7 @@ from broker.api.requests import (
 )
 from broker.topic.dispatch.mode import Mode
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.state.state_records import CursorReset, SeeksCounted
+from broker.topic.state.state_records import CursorReset, DelayedCleared, SeeksCounted
 from broker.topic.subscriptions.start import kept_from
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
@@ -92,9 +92,10 @@ class Positioning:
                 floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
             if not self._subscription.deleted:
                 self._host.seeking(self._subscription, floor)
-            return await self._reset(after, floor)
+            to_end = position is None and not publish_time_ms and initial is InitialPosition.LATEST
+            return await self._reset(after, floor, to_end=to_end)
 
-    async def seek_ordinal(self, floor: int) -> None:
+    async def seek_ordinal(self, floor: int, *, to_end: bool = False) -> None:
         """Seek to the first stored message at or after the offset `floor`."""
         async with self.lock:
             after = await self._consumed_log.readable.before_ordinal(floor)
@@ -103,7 +104,7 @@ class Positioning:
                 floor = max(floor, await self._consumed_log.readable.ordinal_after(after))
             if not self._subscription.deleted:
                 self._host.seeking(self._subscription, floor)
-            await self._reset(after, floor)
+            await self._reset(after, floor, to_end=to_end)
 
     async def rewind(self, ordinal: int) -> None:
         """Move the cursor back to the offset `ordinal` or earlier.
@@ -114,12 +115,15 @@ class Positioning:
             floor = min(ordinal, self._subscription.cursor.floor)
             await self._reset(await self._consumed_log.start_for(floor), floor)
 
-    async def _reset(self, after: Position, floor: int) -> int:
+    async def _reset(self, after: Position, floor: int, *, to_end: bool = False) -> int:
         subscription = self._subscription
         if subscription.deleted:  # the record could move a new subscription of the same name
             raise SubscriptionNotFound(
                 f"subscription {subscription.name!r} was deleted during the seek"
             )
+        if subscription.cleared is not None and not to_end:
+            subscription.write_cleared(DelayedCleared(subscription.name))
+            subscription.cleared = None
         subscription.epoch += 1
         subscription.start = min(subscription.start, floor)
         subscription.absences.expire_all()

@@ -46,6 +46,7 @@ from broker.topic.state.state_records import (
     Acknowledged,
     ConsumersCounted,
     CursorReset,
+    DelayedCleared,
     EpochPassed,
     FilterSet,
     ForwardPlanned,
@@ -65,6 +66,7 @@ from broker.topic.subscriptions.admission import refuse_if_busy, settings_after_
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
 from broker.topic.subscriptions.bounds import BoundMonitor
+from broker.topic.subscriptions.cleared import Cleared
 from broker.topic.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
@@ -186,6 +188,7 @@ class Subscription:
         """
         self.counts = RedeliveryCounts(recorded=durable)
         self.epoch = 0
+        self.cleared: Cleared | None = None
         self.filter = SubscriptionFilter(self)
         self.options = SubscriptionOptions(self)
         self.expiry = Expiry(self, clock)
@@ -302,6 +305,11 @@ class Subscription:
         """The exact number of unacknowledged messages."""
         behind = self._log.messages_between(self.cursor.floor, self._log.end_ordinal)
         return max(0, behind - self.cursor.acknowledged_above_floor)
+
+    @property
+    def cleared_messages(self) -> int:
+        """The number of waiting delayed messages that this subscription will not get."""
+        return 0 if self.cleared is None else self.cleared.record.waiting
 
     @property
     def max_deliveries(self) -> int:
@@ -741,6 +749,8 @@ class Subscription:
         records += self.expected.snapshot()
         records += self.epoch_order.snapshot()
         records += self.aborts.snapshot()
+        if self.cleared is not None:
+            records.append(self.cleared.record)
         records += self.forward_plans.values()
         chunks = self.cursor.chunks()
         for start in range(0, len(chunks), 256):
@@ -749,6 +759,13 @@ class Subscription:
         records += records_of(self.name, self.counts.snapshot())
         records += self.counts.suspects.snapshot(self.name)
         return records
+
+    def write_cleared(self, record: DelayedCleared) -> None:
+        """Append the record that replaces `cleared`, after what that has dropped so far."""
+        if self.durable:
+            changes = [] if self.cleared is None else self.cleared.changes(self.cursor.floor)
+            for change in (*changes, record):
+                self._host.write_state(change, lambda _error: None)
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger."""

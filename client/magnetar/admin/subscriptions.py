@@ -197,6 +197,9 @@ class Subscriptions:
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         """Acknowledge the whole current backlog without consuming it.
 
+        Delayed messages that are not due yet stay, unless the topic has the policy
+        `clear_backlog_drops_delayed`.
+
         Args:
             topic: The topic's name.
             subscription: The subscription's name.

@@ -286,6 +286,12 @@ class SubscriptionStats:
             loaded the topic.
         skipped_tags: The first 20 tags of those messages in each partition, and those that resemble
             a tag of the filter. Only administrators of the tenant get the former.
+        scheduled_messages: The topic's delayed messages that are not due yet, without those that
+            this subscription has cleared. They are not part of `backlog_messages`.
+        backlog_bytes: The estimated size of the topic from the first unacknowledged message on.
+        last_acknowledged_ms: The time of a consumer's last acknowledgement, in milliseconds since
+            the epoch. 0 if there was none since the broker loaded the topic.
+        last_delivered_ms: The same for the last delivery to a consumer.
     """
 
     name: str
@@ -317,6 +323,10 @@ class SubscriptionStats:
     aborted_messages: int = 0
     filtered_messages: int = 0
     skipped_tags: tuple[SkippedTag, ...] = ()
+    scheduled_messages: int = 0
+    backlog_bytes: int = 0
+    last_acknowledged_ms: int = 0
+    last_delivered_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -4319,6 +4319,10 @@ class SubscriptionStats(_message.Message):
     ABORTED_MESSAGES_FIELD_NUMBER: _builtins.int
     FILTERED_MESSAGES_FIELD_NUMBER: _builtins.int
     SKIPPED_TAGS_FIELD_NUMBER: _builtins.int
+    SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
+    BACKLOG_BYTES_FIELD_NUMBER: _builtins.int
+    LAST_ACKNOWLEDGED_MS_FIELD_NUMBER: _builtins.int
+    LAST_DELIVERED_MS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -4358,6 +4362,14 @@ class SubscriptionStats(_message.Message):
     """The part of the backlog whose transactions were aborted."""
     filtered_messages: _builtins.int
     """Skipped by the filter since the owner loaded the topic."""
+    scheduled_messages: _builtins.int
+    """Delayed messages that are not due, and were not cleared."""
+    backlog_bytes: _builtins.int
+    """From the first unacknowledged message to the end of the topic."""
+    last_acknowledged_ms: _builtins.int
+    """0 if none since the owner loaded the topic."""
+    last_delivered_ms: _builtins.int
+    """0 if none since the owner loaded the topic."""
     @_builtins.property
     def outgoing(self) -> Global___Traffic: ...
     @_builtins.property
@@ -4406,10 +4418,14 @@ class SubscriptionStats(_message.Message):
         aborted_messages: _builtins.int = ...,
         filtered_messages: _builtins.int = ...,
         skipped_tags: _abc.Iterable[Global___SkippedTag] | None = ...,
+        scheduled_messages: _builtins.int = ...,
+        backlog_bytes: _builtins.int = ...,
+        last_acknowledged_ms: _builtins.int = ...,
+        last_delivered_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "last_acknowledged_ms", b"last_acknowledged_ms", "last_delivered_ms", b"last_delivered_ms", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "scheduled_messages", b"scheduled_messages", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

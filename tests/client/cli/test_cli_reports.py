@@ -102,6 +102,15 @@ def test_lines_have_their_own_keys_until_one_is_wrong(orders: str, wrong: bytes)
     assert stored(orders) == [("a", b"1\t2"), (None, b"3"), ("b", b"")]
 
 
+def test_clearing_says_how_many_delayed_messages_stay(orders: str, shell: Shell) -> None:
+    run(orders, "produce orders --deliver 1h", b"a\nb\n")
+    shell.text("subscriptions create orders later")
+
+    kept = shell.run("subscriptions clear-backlog orders later --yes")
+    assert kept.stdout == "0 messages skipped\n"
+    assert "2 delayed messages will still arrive" in kept.stderr
+
+
 @pytest.mark.parametrize("options", ["", "--key-separator :"])
 def test_produce_shows_the_first_delayed_messages(orders: str, shell: Shell, options: str) -> None:
     due_ms = now_ms() + 3_600_000

@@ -8,7 +8,7 @@ from magnetar import InitialPosition
 from magnetar.errors import ResourceExists, ResourceInUse, TopicNotFound
 from tests.lifecycle.checks import ALL, check_topic, filter_at, missing_at
 from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
-from tests.lifecycle.steps.publishing import until_due
+from tests.lifecycle.steps.publishing import publish_for_tomorrow, release_delayed, until_due
 from tests.lifecycle.steps.registry import step, subscriptions, topics
 from tests.lifecycle.verdict import (
     LOST,
@@ -122,6 +122,29 @@ async def clear_backlog(world: World, subscription: Subscription) -> None:
     await _remove(
         world, [subscription], lambda: world.admin.subscriptions.clear_backlog(*path(subscription))
     )
+
+
+@step(1, lambda world: [found for found in subscriptions(world) if not found.topic.terminated])
+async def clear_delayed(world: World, subscription: Subscription) -> None:
+    """Clear a backlog with its delayed messages. Later ones and other subscriptions keep theirs."""
+    topic = subscription.topic
+    await world.leave(world.workers_of(subscription))
+    await publish_for_tomorrow(world, topic)
+    await world.admin.policies.set({"clear_backlog_drops_delayed": True}, topic=full(topic))
+    await clear_backlog(world, subscription)
+    await world.admin.policies.set({"clear_backlog_drops_delayed": None}, topic=full(topic))
+    cleared = {*topic.delayed}
+    await publish_for_tomorrow(world, topic)
+    if world.chance(0.5):
+        await world.admin.topics.unload(full(topic))
+    await release_delayed(world, topic)
+    subscription.owed -= cleared
+    await check_topic(world, topic)
+    backlog = await world.admin.subscriptions.peek(*path(subscription), ALL)
+    arrived = cleared & {
+        number_of(message) for message in backlog if "redriven.from" not in message.properties
+    }
+    require(not arrived, MANUAL, f"{subscription} gets the cleared messages {listed(arrived)}")
 
 
 def _alone(world: World) -> list[Topic]:

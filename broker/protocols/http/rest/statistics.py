@@ -22,6 +22,8 @@ class Details(Model):
 
     exclude_publishers: bool = False
     exclude_consumers: bool = False
+    subscription_backlog_size: bool = True
+    get_earliest_time_in_backlog: bool = False
 
 
 class Connected(Model):
@@ -58,6 +60,11 @@ class Consumer(Connected):
 class Subscription(Model):
     type: str
     msg_backlog: int
+    msg_backlog_no_delayed: int
+    backlog_size: int
+    earliest_msg_publish_time_in_backlog: int
+    last_acked_timestamp: int
+    last_consumed_timestamp: int
     unacked_messages: int
     msg_delayed: int
     msg_rate_out: float
@@ -148,11 +155,17 @@ class PartitionedInternal(Model):
 
 def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
     active = next((one.name for one in found.consumers if one.active), None)
+    earliest_ms = (found.oldest_backlog_ms or -1) if details.get_earliest_time_in_backlog else 0
     return Subscription(
         type=TYPES.get(found.type, found.type.name),
-        msg_backlog=found.backlog_messages,
+        msg_backlog=found.backlog_messages + found.scheduled_messages,
+        msg_backlog_no_delayed=max(found.backlog_messages - found.delayed_messages, 0),
+        backlog_size=found.backlog_bytes if details.subscription_backlog_size else -1,
+        earliest_msg_publish_time_in_backlog=earliest_ms,
+        last_acked_timestamp=found.last_acknowledged_ms,
+        last_consumed_timestamp=found.last_delivered_ms,
         unacked_messages=found.unacknowledged_messages,
-        msg_delayed=found.delayed_messages,
+        msg_delayed=found.delayed_messages + found.scheduled_messages,
         msg_rate_out=found.outgoing.messages_per_second,
         msg_throughput_out=found.outgoing.bytes_per_second,
         msg_out_counter=found.outgoing.messages,

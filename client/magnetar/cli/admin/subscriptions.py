@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Annotated
 
 import typer
@@ -28,10 +29,12 @@ from magnetar.cli.printing import (
     counted,
     dump,
     names,
+    note,
     report_change,
     table,
     warn_if_stopped_early,
 )
+from magnetar.errors import MagnetarError
 from magnetar.quantity import SPAN_EXAMPLES
 
 app = typer.Typer(
@@ -242,6 +245,13 @@ def clear_backlog(
         _print_skipped(
             admin.subscriptions.clear_backlog(topic, subscription, member=member), output
         )
+        with suppress(MagnetarError):  # the backlog is cleared, even if this call fails
+            stats = admin.subscriptions.stats(topic, subscription, member=member)
+            if stats.scheduled_messages:
+                note(
+                    f"{counted(stats.scheduled_messages, 'delayed message')} will still arrive;"
+                    " with the policy clear_backlog_drops_delayed, clearing drops those that wait"
+                )
 
 
 @app.command()

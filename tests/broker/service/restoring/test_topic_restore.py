@@ -456,3 +456,26 @@ async def test_a_damaged_manifest_is_named(site):
 
     with pytest.raises(InvalidArgument, match="name another backup"):
         await restored(site.client, "t", new_topic="copy")
+
+
+@pytest.mark.parametrize("is_sorted", [False, True])
+async def test_only_cleared_delayed_messages_stay_cleared(site, is_sorted):
+    client = site.client
+    await (await client.subscribe("t", "s")).close()
+    await client.admin.policies.set({"clear_backlog_drops_delayed": True}, topic="t")
+    await send(client, "t", b"cleared", deliver_after=3_600)
+    await client.admin.subscriptions.clear_backlog("t", "s")
+    due, _ = await send(client, "t", b"due", b"waiting", deliver_after=3_600)
+    topic = await site.loaded("t")
+    if is_sorted:
+        topic.schedule.reduce()
+        await eventually(lambda: topic.log.managed.record.schedule_covered_sequence)
+    await client.admin.schedule.move("t", due, 1)
+    await eventually(lambda: topic.log.end_ordinal, 1)
+    await back_up(client)
+
+    await restored(client, "t", new_topic="copy")
+    for message in (await client.admin.schedule.list("copy")).messages:
+        await client.admin.schedule.move("copy", message.scheduled_id, 1)
+    await eventually(lambda: client.admin.schedule.count("copy"), 0)
+    assert await backlog(client, "copy") == [b"due", b"waiting"]

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from broker.settings import BrokerLimits
-from broker.topic.subscriptions.backlog import clear_backlog
+from broker.topic.subscriptions.backlog import skip_below
 from ledger.offload.waiting import StoreUnavailable
 from ledger.position import BEFORE_FIRST
 from magnetar.dead_letter import ABORTED_REASON
@@ -151,7 +151,10 @@ async def test_a_backlog_is_cleared_during_an_outage(made, outage):
     node = await lagging(made)
     outage()
     subscriber, topic = await Subscriber.open(node), await node.topic()
-    assert await clear_backlog(topic.log, topic.subscription_named("s")) == len(PAYLOADS) - FLOOR
+    assert (
+        await skip_below(topic.subscription_named("s"), topic.log.end_ordinal)
+        == len(PAYLOADS) - FLOOR
+    )
     await (await Publisher.open(node, "p")).publish(b"new")
     assert await subscriber.receive(1) == [b"new"]
 

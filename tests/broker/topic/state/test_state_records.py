@@ -61,6 +61,7 @@ from broker.topic.state.state_records import (
     Checkpoint,
     ConsumersCounted,
     CursorReset,
+    DelayedCleared,
     FilterSet,
     ForwardPlanned,
     InputsAborted,
@@ -208,6 +209,7 @@ RECORDS: dict[str, StateRecord] = {
     ),
     "consumers_counted": ConsumersCounted("größe", SubscriptionKind.KEY_SHARED, 300),
     "inputs_aborted": InputsAborted("größe", ((3, 5), (2**40, 2**41)), 2**33),
+    "delayed_cleared": DelayedCleared("größe", (2**50, 7), 300, 2**40, (2**51, 9)),
     "seeks_counted": SeeksCounted("größe", 300),
     "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
     "sources_advanced": SourcesAdvanced(

@@ -10,7 +10,7 @@ import pytest
 from broker.api.requests import Delivery, InitialPosition, SubscriptionKind
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.expiry import Expiry
-from broker.topic.subscriptions.backlog import clear_backlog, expire_messages, skip_messages
+from broker.topic.subscriptions.backlog import expire_messages, skip_below, skip_messages
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, OperationTimeout
@@ -522,7 +522,7 @@ async def test_a_backlog_that_is_cleared_holds_dispatch_back_no_more(
         subscription = await subscription_of(node)
         await eventually(lambda: subscription.expiry.full)
 
-        await clear_backlog((await node.topic()).log, subscription)
+        await skip_below(subscription, (await node.topic()).log.end_ordinal)
         await publish_at(node, publisher, 61, b"new")
 
         assert await subscriber.receive(1) == [b"new"]
@@ -576,7 +576,9 @@ async def test_clearing_a_backlog_leaves_what_comes_after() -> None:
         publisher = await Publisher.open(node)
         await publisher.publish(b"1", b"2")
 
-        assert await clear_backlog((await node.topic()).log, await subscription_of(node)) == 2
+        assert (
+            await skip_below(await subscription_of(node), (await node.topic()).log.end_ordinal) == 2
+        )
 
         subscriber.session.add_permits(10)
         await publisher.publish(b"3")
