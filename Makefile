@@ -114,7 +114,7 @@ lifecycle: bytecode ## Compare clusters with the lifecycle model over SEEDS seed
 	@$(python) -m tests.lifecycle --seeds $(SEEDS) $(if $(SEED),--seed $(SEED)) --steps $(STEPS) --jobs 3
 
 SYSTEM ?= kafka
-differential: bytecode ## Compare Magnetar with Kafka, RabbitMQ or Mosquitto on random steps (make differential SYSTEM=rabbitmq MINUTES=20)
+differential: bytecode ## Compare Magnetar with Pulsar, Kafka, RabbitMQ or Mosquitto on random steps (make differential SYSTEM=rabbitmq MINUTES=20)
 	@$(python) -m tests.differential $(SYSTEM) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 lifecycle-mutants: bytecode ## Check that the lifecycle test finds each known fault, from random seeds

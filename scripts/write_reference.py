@@ -301,6 +301,7 @@ def differences(system: str, reference: str, protocol: str = "") -> str:
 
 
 PAGES = {
+    "reference/pulsar_differences.md": lambda: differences("Pulsar", "Apache Pulsar 4.2.4"),
     "reference/kafka_differences.md": lambda: differences("Kafka", "Apache Kafka 4.4"),
     "reference/rabbitmq_differences.md": lambda: differences("RabbitMQ", "RabbitMQ 4.2"),
     "reference/mosquitto_differences.md": lambda: differences(

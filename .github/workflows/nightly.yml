@@ -67,14 +67,14 @@ jobs:
         with:
           name: interop
 
-  # Kafka needs the runner's Java and Maven. The other two come from conda-forge.
+  # Pulsar and Kafka need the runner's Java and Maven. The other two come from conda-forge.
   differential:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
-        system: [kafka, rabbitmq, mosquitto]
+        system: [kafka, rabbitmq, mosquitto, pulsar]
     steps:
       - uses: actions/checkout@v6
         with:

@@ -10,4 +10,5 @@
 - `kafka`: the test beside Apache Kafka.
 - `rabbitmq`: the test beside RabbitMQ.
 - `mosquitto`: the test beside Mosquitto.
+- `pulsar`: the test beside Apache Pulsar.
 """

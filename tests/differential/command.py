@@ -32,12 +32,13 @@ from tests.differential.differences import (
 )
 from tests.differential.kafka.subject import KAFKA
 from tests.differential.mosquitto.subject import MOSQUITTO
+from tests.differential.pulsar.subject import PULSAR
 from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
 from tests.differential.subject import WAITING, Observation, Server, Step, Subject
 from tests.sim.mutants import ROOT, copy_tree, plant
 
-SUBJECTS = {one.name: one for one in (KAFKA, RABBITMQ, MOSQUITTO)}
+SUBJECTS = {one.name: one for one in (KAFKA, RABBITMQ, MOSQUITTO, PULSAR)}
 FINDINGS = ROOT / "build" / "differential"
 
 

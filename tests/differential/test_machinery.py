@@ -6,6 +6,8 @@ from tests.differential.kafka.steps import registry as kafka
 from tests.differential.kafka.subject import KAFKA
 from tests.differential.mosquitto.steps import registry as mosquitto
 from tests.differential.mosquitto.subject import MOSQUITTO
+from tests.differential.pulsar.steps import registry as pulsar
+from tests.differential.pulsar.subject import PULSAR
 from tests.differential.rabbitmq.steps import registry as rabbitmq
 from tests.differential.rabbitmq.subject import RABBITMQ
 from tests.differential.shrinking import shrink
@@ -55,7 +57,12 @@ def test_the_comparison_ends_with_an_accepted_difference_that_changes_the_state(
 @pytest.mark.extended
 @pytest.mark.parametrize(
     ("subject", "actions"),
-    [(KAFKA, kafka.ACTIONS), (RABBITMQ, rabbitmq.ACTIONS), (MOSQUITTO, mosquitto.ACTIONS)],
+    [
+        (KAFKA, kafka.ACTIONS),
+        (RABBITMQ, rabbitmq.ACTIONS),
+        (MOSQUITTO, mosquitto.ACTIONS),
+        (PULSAR, pulsar.ACTIONS),
+    ],
     ids=SUBJECTS,
 )
 def test_the_seeds_use_every_action(subject, actions):

@@ -1,0 +1,3 @@
+"""Former faults that the differential test must find, each as replacements of source text."""
+
+MUTANTS = ()
