@@ -1,6 +1,7 @@
 """The types and names that handlers, features and topics share. Nothing here does I/O.
 
 - `requests`: the requests, responses and callbacks of producers and consumers.
+- `hash_ranges`: the ranges of key hashes that a consumer or reader chooses.
 - `connection`: what a broker knows about a client's connection.
 - `transactions`: the identity and the state of a transaction.
 - `half_messages`: messages that wait for a commit or a rollback.

@@ -9,6 +9,7 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from broker.api.connection import Connection, TenantUse
+from broker.api.hash_ranges import HashRanges
 from broker.selector import MessageFilter
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.errors import (
@@ -550,6 +551,13 @@ class OpenConsumer:
     """If true, a shared subscription may have `read_compacted`, as Kafka's share groups need."""
     is_group_member: bool = False
     """If true, this pull consumer may have its own filter, and may change the order in use."""
+    hash_ranges: HashRanges | None = None
+    """The only keys that a key-shared consumer gets, or an exclusive one that is not durable."""
+    allows_out_of_order: bool = False
+    """If true, a key-shared consumer may have a key at the same time as another such consumer.
+
+    Its failed messages do not hold their keys.
+    """
 
 
 @dataclass(frozen=True, slots=True)

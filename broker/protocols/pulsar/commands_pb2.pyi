@@ -1023,22 +1023,51 @@ class SendError(_message.Message):
 Global___SendError: _TypeAlias = SendError  # noqa: Y015
 
 @_typing.final
-class KeyShared(_message.Message):
+class HashRange(_message.Message):
     """--- Consuming"""
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    FIRST_FIELD_NUMBER: _builtins.int
+    LAST_FIELD_NUMBER: _builtins.int
+    first: _builtins.int
+    last: _builtins.int
+    def __init__(
+        self,
+        *,
+        first: _builtins.int | None = ...,
+        last: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["first", b"first", "last", b"last"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first", b"first", "last", b"last"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HashRange: _TypeAlias = HashRange  # noqa: Y015
+
+@_typing.final
+class KeyShared(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
     MODE_FIELD_NUMBER: _builtins.int
+    RANGES_FIELD_NUMBER: _builtins.int
+    ALLOWS_OUT_OF_ORDER_FIELD_NUMBER: _builtins.int
     mode: _builtins.int
     """0 if the broker assigns keys, 1 if the consumer names hash ranges."""
+    allows_out_of_order: _builtins.bool
+    @_builtins.property
+    def ranges(self) -> _containers.RepeatedCompositeFieldContainer[Global___HashRange]: ...
     def __init__(
         self,
         *,
         mode: _builtins.int | None = ...,
+        ranges: _abc.Iterable[Global___HashRange] | None = ...,
+        allows_out_of_order: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["allows_out_of_order", b"allows_out_of_order", "mode", b"mode"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["mode", b"mode"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_out_of_order", b"allows_out_of_order", "mode", b"mode", "ranges", b"ranges"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

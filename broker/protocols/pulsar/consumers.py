@@ -10,6 +10,7 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.api.connection import TenantUse
+from broker.api.hash_ranges import HashRanges
 from broker.api.requests import (
     ConsumerEvent,
     Delivery,
@@ -288,6 +289,11 @@ class Consumer:
             read_compacted=request.read_compacted,
             priority_level=request.priority_level,
             schema=schema_of(request.schema),
+            hash_ranges=_hash_ranges(request),
+            allows_out_of_order=(
+                request.type == SubscriptionKind.KEY_SHARED
+                and request.key_shared.allows_out_of_order
+            ),
         )
 
     # --- delivering
@@ -607,8 +613,15 @@ def _check_supported(request: pb.Subscribe) -> None:
         raise InvalidArgument("the subscription name is missing")
     if request.type not in TYPES:
         raise NotSupported(f"unknown subscription type {request.type}")
-    if request.key_shared.mode:
-        raise NotSupported("sticky hash ranges are not supported; use the policy AUTO_SPLIT")
+
+
+def _hash_ranges(request: pb.Subscribe) -> HashRanges | None:
+    if not request.key_shared.mode:
+        return None
+    is_reader = request.type == SubscriptionKind.EXCLUSIVE and not request.durable
+    if not is_reader and request.type != SubscriptionKind.KEY_SHARED:
+        raise NotSupported("sticky hash ranges need a Key_Shared subscription or a reader")
+    return HashRanges((named.first, named.last) for named in request.key_shared.ranges)
 
 
 def _positions(message_ids: Iterable[pb.MessageId]) -> list[MessagePosition]:

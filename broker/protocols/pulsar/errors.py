@@ -6,6 +6,7 @@ import logging
 from enum import IntEnum
 from typing import Any, Final
 
+from broker.api.hash_ranges import InvalidHashRanges
 from broker.api.request_limits import shortened
 from broker.api.requests import NotPermitted, NotServing, TooManyConnections
 from magnetar import errors
@@ -31,6 +32,7 @@ class Code(IntEnum):
     TOPIC_TERMINATED = 15
     PRODUCER_BUSY = 16
     INCOMPATIBLE_SCHEMA = 18
+    CONSUMER_ASSIGN = 19
     COORDINATOR_NOT_FOUND = 20
     INVALID_TRANSACTION_STATUS = 21
     NOT_ALLOWED = 22
@@ -55,6 +57,7 @@ class WrongTransactionStatus(errors.MagnetarError):
 _CODES: Final[dict[type, Code]] = {
     ConsumerNotFound: Code.CONSUMER_NOT_FOUND,
     CoordinatorUnavailable: Code.COORDINATOR_NOT_FOUND,
+    InvalidHashRanges: Code.CONSUMER_ASSIGN,
     NotPermitted: Code.AUTHORIZATION,
     NotServing: Code.SERVICE_NOT_READY,
     TooManyConnections: Code.TOO_MANY_REQUESTS,

@@ -80,6 +80,14 @@ class _Rules:
             )
         if "no_consumers" in self._reasons:
             return self._without_consumers()
+        if text := self._reason(("unassigned_range",)):
+            return self._finding(
+                Code.NO_CONSUMERS,
+                f"has keys that wait: {text}",
+                "start a consumer for these ranges, or widen the ranges of the others",
+                self._command("stats"),
+                from_s=0,
+            )
         if text := self._reason(_PAUSES):
             remedy = "wait, or reload the topic"
             unload = magnetar("admin topics unload", self._topic)

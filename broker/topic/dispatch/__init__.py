@@ -25,6 +25,7 @@ may be sent now.
 - `partly_sent`: evicts partly sent entries, and reads them again.
 - `key_order`, `key_phase`: keep messages with the same key in order.
 - `sticky_slots`: assigns keys to consumers by hash.
+- `range_slots`: assigns keys to consumers that name their hash ranges.
 - `expiry`: skips messages whose time to live has passed.
 - `throttle`: enforces the dispatch rate limits.
 - `guard`: pauses dispatch while another broker may be serving the topic.

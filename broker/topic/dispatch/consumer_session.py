@@ -122,6 +122,7 @@ class ConsumerSession:
         "_outgoing",
         "_outgoing_bytes",
         "_subscription",
+        "allows_out_of_order",
         "backlog_bytes",
         "begun",
         "client",
@@ -133,6 +134,7 @@ class ConsumerSession:
         "entry_formats",
         "exact",
         "follows_aborts",
+        "hash_ranges",
         "held",
         "host",
         "lost_access",
@@ -172,6 +174,8 @@ class ConsumerSession:
         self.whole_entries = request.whole_entries
         self.cuts_erased = request.cuts_erased
         self.priority_level = request.priority_level
+        self.hash_ranges = request.hash_ranges.ranges if request.hash_ranges else ()
+        self.allows_out_of_order = request.allows_out_of_order
         self.client = request.client
         self.protocol = ""
         self._deliver = deliver

@@ -23,6 +23,7 @@ from broker.topic.dispatch.outcomes import Order, OutcomeHandler, OutcomeHost
 from broker.topic.dispatch.partly_sent import PartlySentEntries
 from broker.topic.dispatch.picker import picker_for
 from broker.topic.dispatch.plain_turn import PlainTurn
+from broker.topic.dispatch.range_slots import RangeSlots
 from broker.topic.dispatch.sender import Sender, SenderHost
 from broker.topic.dispatch.throttle import DispatchThrottle
 from broker.topic.dispatch.waiting import Waiting
@@ -120,7 +121,13 @@ class Dispatcher:
         )
         self.order: Order | None = None
         if mode.ordered:
-            self.order = KeyOrder(sticky=mode.sticky, hold=mode.hold, fifo=mode.fifo)
+            self.order = KeyOrder(
+                sticky=mode.sticky,
+                hold=mode.hold,
+                fifo=mode.fifo,
+                ranges=RangeSlots(lambda consumer: consumer.hash_ranges) if mode.ranged else None,
+                allows_out_of_order=lambda consumer: consumer.allows_out_of_order,
+            )
         self.outcomes.order = self.order
         self.reader.close()
         priorities = None

@@ -4,6 +4,7 @@ There are three options:
 
 - `sticky`: each key is hashed to a slot, and its messages go to the consumer that owns the slot.
   When the owner changes, they wait until the former owner has finished its messages with that key.
+  They do not wait if both allow out-of-order delivery. With `ranges`, consumers choose their slots.
 - `hold`: after a message fails, later messages with the same key wait until it is acknowledged.
 - `fifo`: with `hold` and without `sticky`, they also wait for a message that is in flight.
 
@@ -20,6 +21,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 
 from broker.topic.dispatch.key_phase import TRANSITIONS, Phase, Step
 from broker.topic.dispatch.masks import set_bits
+from broker.topic.dispatch.range_slots import RangeSlots, range_slot_of
 from broker.topic.dispatch.sticky_slots import StickySlots, slot_of
 
 C = TypeVar("C", bound=Hashable)
@@ -42,6 +44,7 @@ class KeyState(Generic[C, T]):
         "failed_order",
         "in_flight",
         "key",
+        "must_drain",
         "phase",
         "slot",
         "version",
@@ -57,6 +60,7 @@ class KeyState(Generic[C, T]):
         self.version = -1
         """The value of `StickySlots.version` when `phase` was last updated."""
         self.in_flight = 0
+        self.must_drain = False
         self.waiting: list[tuple[int, bool, T]] = []
         """The key's waiting messages, as a heap of (offset, is first delivery, caller's token)."""
         self.failed: set[int] = set()
@@ -87,11 +91,22 @@ class KeyOrder(Generic[C, T]):
     attaches to each waiting message.
     """
 
-    def __init__(self, *, sticky: bool, hold: bool, fifo: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        sticky: bool,
+        hold: bool,
+        fifo: bool = False,
+        ranges: RangeSlots[C] | None = None,
+        allows_out_of_order: Callable[[C], bool] = lambda _consumer: False,
+    ) -> None:
         self.sticky = sticky
         self.hold = hold
         self.fifo = fifo
-        self._slots: StickySlots[C] = StickySlots()
+        self.ranges = ranges
+        self._slots: StickySlots[C] | RangeSlots[C] = ranges or StickySlots()
+        self._slot_of = slot_of if ranges is None else range_slot_of
+        self._allows_out_of_order = allows_out_of_order
         self._states: dict[str, KeyState[C, T]] = {}
         self._ready: dict[C | None, list[tuple[bool, int, KeyState[C, T]]]] = {}
         self._backed_up: dict[KeyState[C, T], None] = {}
@@ -165,7 +180,7 @@ class KeyOrder(Generic[C, T]):
             owner: C | None
             state, slot = states.get(key), 0
             if state is None:
-                slot = slot_of(key)
+                slot = self._slot_of(key)
                 owner = slots.owner(slot)
             else:
                 if state.version != version:
@@ -247,6 +262,11 @@ class KeyOrder(Generic[C, T]):
             state.in_flight += 1
         self._refresh(state)
         return ordinal
+
+    def require_draining(self, key: str) -> None:
+        """Keep a key from other consumers until none of its messages is in flight."""
+        if (state := self._states.get(key)) is not None:
+            state.must_drain = True
 
     # --- outcomes
 
@@ -337,7 +357,7 @@ class KeyOrder(Generic[C, T]):
     def _state(self, key: str) -> KeyState[C, T]:
         state = self._states.get(key)
         if state is None:
-            state = self._states[key] = KeyState(key, slot_of(key) if self.sticky else 0)
+            state = self._states[key] = KeyState(key, self._slot_of(key) if self.sticky else 0)
         return state
 
     def _put_back(
@@ -367,6 +387,7 @@ class KeyOrder(Generic[C, T]):
             return False
         if self.sticky:
             state.phase = TRANSITIONS[state.phase, Step.LAST_SETTLED]
+            state.must_drain = False
         return True
 
     def _clear_failure(self, state: KeyState[C, T], ordinal: int) -> None:
@@ -424,11 +445,20 @@ class KeyOrder(Generic[C, T]):
         if state.version == self._slots.version:
             return
         state.version = self._slots.version
-        is_owner = self._slots.owner(state.slot) is state.consumer
-        if state.phase is Phase.FLOWING and not is_owner:
+        owner = self._slots.owner(state.slot)
+        is_owner = owner is state.consumer
+        if not is_owner and self._moves_at_once(state, owner):
+            state.phase = TRANSITIONS[state.phase, Step.MOVED_AT_ONCE]
+            state.consumer = owner
+        elif state.phase is Phase.FLOWING and not is_owner:
             state.phase = TRANSITIONS[state.phase, Step.MOVED_AWAY]
         elif state.phase is Phase.DRAINING and is_owner:
             state.phase = TRANSITIONS[state.phase, Step.MOVED_BACK]
+
+    def _moves_at_once(self, state: KeyState[C, T], owner: C | None) -> bool:
+        if state.phase is Phase.IDLE or state.must_drain or owner is None or state.consumer is None:
+            return False
+        return self._allows_out_of_order(state.consumer) and self._allows_out_of_order(owner)
 
     def _rebuild_ready(self) -> None:
         """Recompute which consumer may get each waiting key, after hash slots were reassigned."""

@@ -33,6 +33,8 @@ class Step(IntEnum):
     """The key was reassigned while messages with that key were in flight to the old owner."""
     MOVED_BACK = auto()
     """The key was assigned back to the consumer that still has the key's in-flight messages."""
+    MOVED_AT_ONCE = auto()
+    """The key was reassigned between two consumers that allow out-of-order delivery."""
 
 
 TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
@@ -41,6 +43,8 @@ TRANSITIONS: Mapping[tuple[Phase, Step], Phase] = {
     (Phase.FLOWING, Step.SENT_TO_OWNER): Phase.FLOWING,
     (Phase.FLOWING, Step.LAST_SETTLED): Phase.IDLE,
     (Phase.FLOWING, Step.MOVED_AWAY): Phase.DRAINING,
+    (Phase.FLOWING, Step.MOVED_AT_ONCE): Phase.FLOWING,
+    (Phase.DRAINING, Step.MOVED_AT_ONCE): Phase.FLOWING,
     (Phase.DRAINING, Step.LAST_SETTLED): Phase.IDLE,
     (Phase.DRAINING, Step.MOVED_BACK): Phase.FLOWING,
 }

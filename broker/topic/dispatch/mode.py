@@ -28,6 +28,8 @@ class Mode:
     """Whether messages of a higher priority go first. It needs a mode that promises no order."""
     fifo: bool = False
     """Whether a shared subscription has at most one message per key in flight."""
+    ranged: bool = False
+    """Whether the consumers of a key-shared subscription name their hash ranges."""
 
     @property
     def sharing(self) -> bool:

@@ -7,8 +7,10 @@ from collections.abc import Callable, Sequence
 
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.outcomes import Order, OutcomeHandler, keyed_of
+from broker.topic.dispatch.range_slots import range_keys
 from broker.topic.dispatch.sender import Piece, Sender
 from broker.topic.dispatch.waiting import Wait, WaitingEntry, WaitingPart
+from broker.topic.log.chunk_positions import chunk_in
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import full_mask, lowest_bits
 from broker.topic.state.redelivery import NEVER_FAILED, History
@@ -58,8 +60,13 @@ class OrderedTurn:
             elif self._recheck_waiting:
                 self._recheck_waiting = False
                 self._serve_waiting()
-        if self._order.sticky:
+        if self._order.sticky and self._order.ranges is None:
             self._bypass_idle_owners(now_s)
+
+    def _keep_chunks_together(self, sent: StoredEntry, keys: Keys | None) -> None:
+        """A client discards the later chunks of a message if another one got the first."""
+        if keys and keys[0] is not None and self._sender.may_be_chunk(sent) and chunk_in(sent):
+            self._order.require_draining(keys[0])
 
     # --- waiting messages
 
@@ -124,6 +131,8 @@ class OrderedTurn:
             state = order.first(owner)
         if run:
             sender.send(consumer, body, run, history[0], history[1], entry.keys)
+            if consumer.allows_out_of_order:
+                self._keep_chunks_together(body, entry.keys)
         if entry.key not in sender.waiting:
             sender.cache.drop(entry.key)
         return run > 0 or withdrawn
@@ -184,6 +193,8 @@ class OrderedTurn:
             order.send(state, consumer)
             sender.waiting.take(entry, part, bit)
             sender.send(consumer, body, bit, part.redelivered, part.reason, entry.keys)
+            if consumer.allows_out_of_order:
+                self._keep_chunks_together(body, entry.keys)
 
     # --- new messages
 
@@ -232,6 +243,8 @@ class OrderedTurn:
         found = order.route(keys, mask, sender.capacity)
         for consumer, part in found.sent.items():
             sender.send(consumer, entry, part, 0, "", keys)
+            if consumer.allows_out_of_order:
+                self._keep_chunks_together(entry, keys)
         if found.unrestricted:
             sender.unsent.append(Piece(entry, found.unrestricted, 0, "", keys, True))
         if found.aside:
@@ -245,7 +258,8 @@ class OrderedTurn:
         sees the error.
         """
         try:
-            return self._sender.opened.view(entry).keys()
+            view = self._sender.opened.view(entry)
+            return view.keys() if self._order.ranges is None else range_keys(view)
         except InvalidFrame:
             return None
 

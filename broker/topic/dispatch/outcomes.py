@@ -136,7 +136,8 @@ class OutcomeHandler:
             return False
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
-        if sent.is_partial:  # it cannot be acknowledged without the later chunks
+        # An early chunk cannot be acknowledged without the later chunks.
+        if sent.is_partial or consumer.allows_out_of_order:
             failure = replace(failure, holds=False)
         source = _Source(key, sent.first_ordinal, sent.count, sent.keys, was_in_flight=True)
         for hit, redelivered, reason in self._in_flight.take(key, consumer, mask):

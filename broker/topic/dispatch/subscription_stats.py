@@ -27,6 +27,7 @@ class Block(Enum):
     )
     DISPATCH_RATE = "delivery is limited"
     DRAINING_KEY = "a key waits until its former consumer has settled its messages"
+    UNASSIGNED_RANGE = "a key waits for a consumer that has its hash range"
     HELD_KEY = "a key waits until a failed message with the same key succeeds"
     DELAYED = "messages wait for their redelivery delay"
     SWITCHING = "the former active consumer has not settled its messages yet"

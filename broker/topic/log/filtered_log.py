@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
+from broker.api.hash_ranges import HashRanges
 from broker.selector import AnyFilter, MessageFilter
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.log_reader import LogReader
@@ -56,7 +57,7 @@ class FilteredLog:
         self.source: LogReader | PriorityReader = reader
         self._host = host
         self._wake = wake
-        self.filter: MessageFilter | AnyFilter | None = None
+        self.filter: MessageFilter | AnyFilter | HashRanges | None = None
         self.skipped = SkippedTags()
         self._steps = TURN_STEPS
         self._entry: StoredEntry | None = None
@@ -167,7 +168,7 @@ class FilteredLog:
         self._view = self._entry.view()
         return True
 
-    def _decide(self, wanted: MessageFilter | AnyFilter) -> bool:
+    def _decide(self, wanted: MessageFilter | AnyFilter | HashRanges) -> bool:
         """Apply the filter to the current entry.
 
         Return False if filtering must yield to the event loop before the entry is finished.
@@ -195,7 +196,7 @@ class FilteredLog:
         return stop == entry.count
 
 
-def _texts_cost(view: EntryView, wanted: MessageFilter | AnyFilter) -> int:
+def _texts_cost(view: EntryView, wanted: MessageFilter | AnyFilter | HashRanges) -> int:
     """Return the cost of reading and matching the entry's strings, in filter steps."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from itertools import chain
 from typing import Final
 
+from broker.api.hash_ranges import HashRanges
 from broker.api.requests import Delivery, MessagePosition
 from broker.selector import AnyFilter, MessageFilter
 from broker.topic.dispatch.consumer_session import ConsumerSession
@@ -157,7 +158,7 @@ def _places(delivery: Delivery) -> Sequence[tuple[int, int]]:
     return [*enumerate(indexes)] if delivery.picked else [(one, one) for one in indexes]
 
 
-def _matching(delivery: Delivery, wanted: MessageFilter | AnyFilter | None) -> int:
+def _matching(delivery: Delivery, wanted: MessageFilter | AnyFilter | HashRanges | None) -> int:
     """Return a bitmap of the matching messages. An undecodable entry matches, as in dispatch."""
     if wanted is None:
         return delivered_mask(delivery)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from broker.api.hash_ranges import InvalidHashRanges, ranges_text
 from broker.api.requests import OpenConsumer, SubscriptionKind
 from broker.settings import BrokerLimits
 from broker.topic.state.subscription_name import group_of
@@ -13,7 +14,7 @@ from broker.topic.subscriptions.agreement import (
     settings_of,
     with_existing_policy,
 )
-from magnetar.errors import ConsumerBusy
+from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from metadata.subscriptions import SubscriptionSettings
 
 if TYPE_CHECKING:
@@ -57,6 +58,36 @@ def refuse_if_busy(
             f" ({limits.consumers_per_subscription:,}; setting"
             " consumers_per_subscription)"
         )
+
+
+def check_hash_ranges(subscription: Subscription, request: OpenConsumer) -> None:
+    """Refuse a consumer whose hash ranges, or lack of them, do not fit the subscription."""
+    wanted = request.hash_ranges
+    if request.kind is not SubscriptionKind.KEY_SHARED:
+        if wanted is not None and subscription.durable:
+            raise InvalidArgument(
+                "a reader with hash ranges would discard the other keys of the durable subscription"
+                f" {subscription.name!r}; use another subscription name"
+            )
+        return
+    order = subscription.dispatcher.order
+    if order is None or not order.sticky or not (subscription.consumers or subscription.absences):
+        return
+    if (order.ranges is None) != (wanted is None):
+        error = ConsumerBusy if subscription.consumers else ConnectionFailed
+        raise error(
+            f"conflicting key-shared modes: subscription {subscription.name!r} is in use"
+            f" {'with' if wanted is None else 'without'} sticky hash ranges; use the same mode,"
+            " close its consumers, or use another subscription name"
+        )
+    if order.ranges is None or wanted is None:
+        return
+    for first, last in wanted.ranges:
+        if (owner := order.ranges.owner_within(first, last)) is not None:
+            raise InvalidHashRanges(
+                f"the hash range [{first}, {last}] overlaps those of consumer {owner.name!r},"
+                f" {ranges_text(owner.hash_ranges)}; choose another range or close that consumer"
+            )
 
 
 def settings_after_joining(

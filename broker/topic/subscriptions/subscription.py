@@ -62,7 +62,11 @@ from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.acknowledging import Acknowledging
-from broker.topic.subscriptions.admission import refuse_if_busy, settings_after_joining
+from broker.topic.subscriptions.admission import (
+    check_hash_ranges,
+    refuse_if_busy,
+    settings_after_joining,
+)
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
 from broker.topic.subscriptions.bounds import BoundMonitor
@@ -238,12 +242,13 @@ class Subscription:
         self.created: asyncio.Future[None] | None = None
         """Completes once a new durable subscription is stored. Await it before the first use."""
 
-    def _mode(self, kind: SubscriptionKind) -> Mode:
+    def _mode(self, kind: SubscriptionKind, *, has_ranges: bool = False) -> Mode:
         hold = holds(self.options.hold, kind) and bool(self.name)
         has_no_order = kind is SubscriptionKind.SHARED and not hold
         prioritized = has_no_order and self.policies.priority_dispatch
         fifo = hold and kind is SubscriptionKind.SHARED and self.options.hold is HoldFailedKeys.FIFO
-        return Mode(kind, hold, self._partition, prioritized, fifo)
+        ranged = has_ranges and kind is SubscriptionKind.KEY_SHARED
+        return Mode(kind, hold, self._partition, prioritized, fifo, ranged)
 
     @property
     def topic_name(self) -> str:
@@ -434,15 +439,18 @@ class Subscription:
             self.absences.replace(request.return_token)
             self.absences.refuse_if_reserved(request)
             refuse_if_busy(self, request.kind, self._host, self._limits)
+            check_hash_ranges(self, request)
             settings = settings_after_joining(self, request)
             await self._store_settings(settings)
             if not self.consumers:
                 await self.positioning.choose_log(request)
-            mode = self._mode(request.kind)
+            mode = self._mode(request.kind, has_ranges=request.hash_ranges is not None)
             await self.positioning.prepare_dispatch(mode)
             refuse_if_busy(self, request.kind, self._host, self._limits)
             if not self.consumers:
                 self.dispatcher.reader.filter = request.filter
+                if request.hash_ranges is not None and not mode.ranged:
+                    self.dispatcher.reader.filter = request.hash_ranges
             self.kind = request.kind
             if request.whole_entries and not (request.durable or self.durable):
                 self.is_reader = mode.single_consumer

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from broker.api.hash_ranges import ranges_text
 from broker.api.transactions import shown
 from broker.topic.dispatch.subscription_stats import (
     Block,
@@ -113,6 +114,7 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
 
 def _waiting_reasons(subscription: Subscription, held: int, draining: int) -> Iterator[Blocked]:
     """Yield the reasons why single keys or messages wait, while others may be delivered."""
+    yield from _unassigned_ranges(subscription)
     if draining:
         yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
     if held:
@@ -129,6 +131,17 @@ def _waiting_reasons(subscription: Subscription, held: int, draining: int) -> It
             Block.DEAD_LETTERING,
             f"{waiting[Wait.DEAD_LETTER]} messages are on their way to"
             f" {subscription.dead_letter_target}",
+        )
+
+
+def _unassigned_ranges(subscription: Subscription) -> Iterator[Blocked]:
+    order = subscription.dispatcher.order
+    if order is None or order.ranges is None or not subscription.consumers:
+        return
+    unowned = order.ranges.unowned()
+    if unowned and any(order.owner(state) is None for state, _ in order.backed_up()):
+        yield Blocked(
+            Block.UNASSIGNED_RANGE, f"no consumer has the hash ranges {ranges_text(unowned)}"
         )
 
 

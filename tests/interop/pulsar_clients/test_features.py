@@ -19,7 +19,6 @@ from tests.interop.pulsar_clients import deployments, programs
 from tests.interop.pulsar_clients.deployments import Deployment
 
 DEPLOYMENTS = os.environ.get("DEPLOYMENTS", "plain secured").split()
-EXPECTED_FAILURES = {("java", "keySharedWithRanges"): "Sticky hash ranges are refused."}
 pytestmark = pytest.mark.timeout(150, func_only=True)
 
 
@@ -49,9 +48,7 @@ def encryption_keys(tmp_path_factory) -> dict[str, str]:
 
 
 @pytest.mark.parametrize(("language", "scenario"), programs.scenarios())
-def test_scenario(deployment, language, scenario, encryption_keys, runner, request):
-    if deployment.brokers and (reason := EXPECTED_FAILURES.get((language, scenario))):
-        request.applymarker(pytest.mark.xfail(reason=reason))
+def test_scenario(deployment, language, scenario, encryption_keys, runner):
     if scenario.lower().startswith("token") and not deployment.key:
         pytest.skip("this deployment has no tokens")
     settings = deployment.new_namespace(f"{language}-{scenario}") | encryption_keys

@@ -73,7 +73,7 @@ async def test_what_is_not_supported_is_refused_and_creates_nothing():
     async with broker() as (node, sdk), connected(node.pulsar_address) as client:
         codes = [
             await refusal(client.subscribe(TOPIC, type=9)),
-            await refusal(client.subscribe(TOPIC, type=3, key_shared={"mode": 1})),
+            await refusal(client.subscribe(TOPIC, type=0, key_shared={"mode": 1})),
             await refusal(client.subscribe(TOPIC, subscription="")),
             await refusal(client.open_producer("no://such/name")),
             await refusal(client.open_producer(TOPIC, access_mode=9)),

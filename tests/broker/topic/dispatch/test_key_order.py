@@ -274,6 +274,7 @@ def test_every_transition_is_possible_and_every_other_is_refused() -> None:
         (Phase.IDLE, Step.LAST_SETTLED),
         (Phase.IDLE, Step.MOVED_AWAY),
         (Phase.IDLE, Step.MOVED_BACK),
+        (Phase.IDLE, Step.MOVED_AT_ONCE),
         (Phase.FLOWING, Step.SENT_TO_ANOTHER),
         (Phase.FLOWING, Step.MOVED_BACK),
         (Phase.DRAINING, Step.SENT_TO_OWNER),
