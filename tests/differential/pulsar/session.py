@@ -66,7 +66,8 @@ class Session:
         self.subscriptions: dict[str, Subscription] = {}
 
     async def open(self, *, has_transactions: bool) -> None:
-        await self.require("PUT", f"tenants/{self.tenant}", {"allowedClusters": [CLUSTER]})
+        tenant = {"adminRoles": [], "allowedClusters": [CLUSTER]}
+        await self.require("PUT", f"tenants/{self.tenant}", tenant)
         await self.require("PUT", f"namespaces/{self.namespace}")
         await self.require("POST", f"namespaces/{self.namespace}/retention", KEEP_ALL)
         builder = (

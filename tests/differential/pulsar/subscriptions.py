@@ -48,6 +48,7 @@ class Subscription:
     java: Remote
     backlog: set[int]
     kind: str = ""
+    has_failures: bool = False
     consumers: list[Remote] = field(default_factory=list)
     held: dict[int, Message] = field(default_factory=dict)
     """The messages that were received and are not acknowledged, in the order of their arrival."""

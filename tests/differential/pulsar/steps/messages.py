@@ -18,7 +18,7 @@ from tests.differential.pulsar.subscriptions import (
     content_of,
     number_of,
 )
-from tests.differential.subject import Observation
+from tests.differential.subject import NOTES, Observation
 
 NAMES = ("s0", "s0", "s1")
 PICKS = range(60)
@@ -75,6 +75,8 @@ async def subscribe(
     backlog = set(range(len(session.log) if at == "Earliest" else 0))
     subscription = session.subscriptions.setdefault(name, Subscription(session.java, backlog))
     await subscription.close()
+    if kind == "Key_Shared" and subscription.has_failures:  # they would hold their keys
+        kind = "Shared"
     if (kind in SHARED) != (subscription.kind in SHARED):
         subscription.ids.clear()
     subscription.kind = kind
@@ -139,17 +141,19 @@ async def acknowledge_cumulatively(session: Session, name: str, pick: int) -> No
 @action(2, name=NAMES, pick=PICKS)
 async def nack(session: Session, name: str, pick: int) -> None:
     message = _held(session, name, pick)
-    if not message or (subscription := session.subscriptions[name]).kind not in SHARED:
+    if not message or (subscription := session.subscriptions[name]).kind != "Shared":
         return
     if session.log[number_of(message)].form == "single":  # `fail_messages` has batches
         await message["consumer"].negativeAcknowledge(message["object"])
         del subscription.held[number_of(message)]
+        subscription.has_failures = True
 
 
 @action(2, name=NAMES)
 async def redeliver(session: Session, name: str) -> None:
     subscription = session.subscriptions.get(name)
-    if subscription and len(subscription.consumers) == 1:
+    if subscription and len(subscription.consumers) == 1 and subscription.kind != "Key_Shared":
+        subscription.has_failures |= subscription.kind == "Shared"
         await subscription.consumers[0].redeliverUnacknowledgedMessages()
         await subscription.consumers[0].getLastMessageIds()  # the request has no response
         subscription.held.clear()
@@ -168,7 +172,7 @@ async def unload(session: Session) -> None:
 @action(1.5, name=NAMES, to=("earliest", "latest", "time", "id", "id"), pick=PICKS)
 async def seek(session: Session, name: str, to: str, pick: int) -> None:
     subscription = session.subscriptions.get(name)
-    if not subscription or not subscription.consumers or not session.log:
+    if not subscription or len(subscription.consumers) != 1 or not session.log:
         return
     first = len(session.log) if to == "latest" else 0
     target = session.position(to) if to in ("earliest", "latest") else 1
@@ -221,7 +225,7 @@ async def get_by_id(session: Session, name: str, pick: int) -> Observation:
     ledger, entry, _ = message["id"]
     topic = message["topic"].removeprefix("persistent://")
     status, _ = await session.request("GET", f"persistent/{topic}/ledger/{ledger}/entry/{entry}")
-    return {"status": status}
+    return {"status": status, NOTES: [session.log[number_of(message)].form]}
 
 
 @action(2, name=NAMES)

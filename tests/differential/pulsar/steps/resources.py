@@ -57,8 +57,17 @@ async def list_topics(session: Session, namespace: str, suffix: str) -> Observat
 @action(2, topic=TOPICS, method=("PUT", "PUT", "DELETE"), name=("s0", "s1"))
 async def change_subscription(session: Session, topic: str, method: str, name: str) -> Observation:
     path = f"persistent/{session.tenant}/{topic}"
+    await session.request("PUT", path)  # `subscribe_to_missing_topic` has the other case
     seen = await session.observe(method, f"{path}/subscription/{name}")
     return {"change": seen, "list": await _listed(session, f"{path}/subscriptions")}
+
+
+@action(0.3)
+async def subscribe_to_missing_topic(session: Session) -> Observation:
+    path = f"persistent/{session.namespace}/missing"
+    seen = await session.observe("PUT", f"{path}/subscription/s")
+    await session.request("DELETE", path)
+    return seen
 
 
 @action(key=("a", "b"), value=("x", "y", None))

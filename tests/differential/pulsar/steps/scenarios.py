@@ -109,7 +109,8 @@ async def transact(session: Session, kind: str, form: str, picks: list, end: str
     await session.fill(source, 4, form=form)
     messages = await take(consumer, 4)
     watcher = await session.consumer(target, kind).subscribe()
-    producer = await session.producer(target, form=form).create()
+    # A flush can overtake the messages of a transaction.
+    producer = await session.producer(target, form=form).batchingMaxMessages(len(set(picks))).create()
     begin = session.client.newTransaction().withTransactionTimeout(10, "MINUTES").build().get()
     transaction = await begin
     chosen = [messages[pick] for pick in sorted(set(picks))]
