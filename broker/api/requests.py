@@ -340,6 +340,15 @@ class MessagePosition:
             " messages"
         )
 
+    def cumulative_mask_of(self, count: int) -> int:
+        """Return `mask_of` for a cumulative acknowledgement, which ends with the highest bit.
+
+        A negative mask also selects later messages that were acknowledged individually, so it
+        counts only up to the first message that is left out.
+        """
+        mask = self.mask_of(count)
+        return mask & ~(mask + 1) if self.batch_mask < 0 else mask
+
     def start_index(self, count: int, inclusive: bool) -> int:
         """Return the batch index at which a reader starts. Raises InvalidArgument."""
         mask = self.mask_of(count)

@@ -28,7 +28,11 @@ def cursor_id(subscription: Subscription) -> CursorId:
 
 
 async def entry_of(
-    log: TopicLog, subscription: Subscription, position: MessagePosition
+    log: TopicLog,
+    subscription: Subscription,
+    position: MessagePosition,
+    *,
+    is_cumulative: bool = False,
 ) -> PendingEntry:
     """Return the messages at a position. Raises InvalidArgument or TransactionConflict."""
     key = position.ledger_id, position.entry_id
@@ -42,7 +46,8 @@ async def entry_of(
         span = entry.first_ordinal, entry.count
     if position.epoch is not None and position.epoch < subscription.epoch:
         raise _conflict(subscription, key, "it was delivered before a seek")
-    if not (mask := position.mask_of(span[1])):
+    mask_of = position.cumulative_mask_of if is_cumulative else position.mask_of
+    if not (mask := mask_of(span[1])):
         raise InvalidArgument(
             f"a transaction cannot acknowledge a part of the encrypted batch {key[0]}:{key[1]};"
             " send encrypted messages without batching"

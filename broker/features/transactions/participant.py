@@ -133,7 +133,7 @@ class Participant:
             await subscription.acknowledging.until_returned()
         try:
             entries = [await entry_of(one) for one in individual]
-            last = None if cumulative is None else await entry_of(cumulative)
+            last = None if cumulative is None else await entry_of(cumulative, is_cumulative=True)
             self._host.refuse_if_closing()
             if subscription.deleted or cursor != acknowledgements.cursor_id(subscription):
                 raise TransactionConflict(f"subscription {cursor.name!r} has just changed; abort")

@@ -345,7 +345,8 @@ class ConsumerSession:
         found = [MessagePosition(*key) for key in self.held if key < last_key]
         if last_key in self.held:
             with suppress(InvalidArgument):
-                count = last.mask_of(dispatcher.in_flight.entries[last_key].count).bit_length()
+                sent = dispatcher.in_flight.entries[last_key]
+                count = last.cumulative_mask_of(sent.count).bit_length()
                 found.append(MessagePosition(*last_key, batch_mask=full_mask(count)))
         return found
 

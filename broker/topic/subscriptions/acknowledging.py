@@ -245,7 +245,8 @@ class Acknowledging:
         self._outcomes.settle((position.ledger_id, position.entry_id), mask)
 
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
-        floor, start = first + position.mask_of(count).bit_length(), self._host.cursor.floor
+        floor = first + position.cumulative_mask_of(count).bit_length()
+        start = self._host.cursor.floor
         chunks = self._host.dispatcher.sender.chunk_tracker
         kept = [ordinal for ordinal in chunks.needed_before(floor) if ordinal >= start]
         left_out = self._host.aborts.unsettled_before(floor, position.abort_epoch)

@@ -202,6 +202,28 @@ async def test_cumulative_acknowledgements():
             assert await backlog(sdk) == left
 
 
+@pytest.mark.parametrize("is_in_transaction", [False, True])
+@pytest.mark.parametrize("later", [0b0100, 0b1000])
+async def test_a_cumulative_acknowledgement_ends_at_the_first_pending_message(
+    later, is_in_transaction
+):
+    async with session() as (client, _, sdk):
+        await send(client, batch([(b"a", {})] * 4))
+        delivery, _ = await client.receive()
+        found = delivery.message_id
+        entry = {"ledger_id": found.ledger_id, "entry_id": found.entry_id}
+        await client.acknowledge(entry | {"pending": [0b1111 & ~later]})
+
+        if is_in_transaction:
+            transaction = await Transaction.begin(client, TOPIC)
+            await transaction.acknowledge(delivery, 0b1110 & ~later, type=1)
+            await transaction.commit()
+        else:
+            await client.acknowledge(entry | {"pending": [0b1110 & ~later]}, type=1)
+
+        assert await backlog(sdk) == 2
+
+
 @pytest.mark.parametrize(
     ("subscription", "fields"),
     [({}, {"encryption_keys": [b"key"]}), ({"read_compacted": True}, {}), ({"durable": False}, {})],
