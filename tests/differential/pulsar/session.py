@@ -143,9 +143,17 @@ class Session:
         async def has_ended() -> bool:
             return (await self.require("GET", path))["status"] == "SUCCESS"
 
+        async def is_compacted() -> bool:
+            await self.require("PUT", path)
+            await until(has_ended)
+            if not self.server.is_reference:
+                return True
+            # Pulsar sometimes reports success for a new topic without having compacted it.
+            found = await self.require("GET", f"persistent/{topic}/internalStats")
+            return found["compactedLedger"]["ledgerId"] >= 0
+
         path = f"persistent/{topic}/compaction"
-        await self.require("PUT", path)
-        await until(has_ended)
+        await until(is_compacted, pause_s=0.5)
 
     def position(self, name: str) -> Remote:
         return self.java.constant("MessageId", name)

@@ -110,7 +110,9 @@ async def transact(session: Session, kind: str, form: str, picks: list, end: str
     messages = await take(consumer, 4)
     watcher = await session.consumer(target, kind).subscribe()
     # A flush can overtake the messages of a transaction.
-    producer = await session.producer(target, form=form).batchingMaxMessages(len(set(picks))).create()
+    producer = (
+        await session.producer(target, form=form).batchingMaxMessages(len(set(picks))).create()
+    )
     begin = session.client.newTransaction().withTransactionTimeout(10, "MINUTES").build().get()
     transaction = await begin
     chosen = [messages[pick] for pick in sorted(set(picks))]
@@ -166,7 +168,7 @@ async def follow_pattern(session: Session, kind: str, before: int, partitions: i
 
     async def has_subscribed() -> bool:
         parts = await session.java.partsOf(consumer)
-        return sum([await part.isConnected() for part in parts]) == before + max(partitions, 1)
+        return sum([await part.isConnected() for part in parts]) >= before + max(partitions, 1)
 
     prefix = f"{session.namespace}/pattern{next(session.numbers)}"
     topics = [await session.new_topic(name=f"{prefix}-old") for _ in range(before)]
@@ -184,7 +186,9 @@ async def follow_pattern(session: Session, kind: str, before: int, partitions: i
     messages = await take(consumer, 3 * len(topics))
     await consumer.close()
     found = [[message["topic"].partition(prefix)[2], message["value"]] for message in messages]
-    return {"messages": sorted(found)}
+    listed = await session.require("GET", f"persistent/{session.namespace}")
+    names = [name.partition(prefix)[2] for name in listed if prefix in name]
+    return {"messages": sorted(found), "topics": sorted(names)}
 
 
 @action(form=FORMS, changes=several(("a", "b", "c", "-a", "-b"), 8), later=range(3))
@@ -201,7 +205,7 @@ async def compact(session: Session, form: str, changes: list[str], later: int) -
     await session.fill(topic, later)
     consumer = await session.consumer(topic, "Exclusive").readCompacted(True).subscribe()
     seen = {"compacted": await session.rest_of(topic, consumer)}
-    view = await session.client.newTableView(session.schema).topic(topic).create()
+    view = await session.client.newTableView(session.schema).topic(f"persistent://{topic}").create()
     seen["view"] = {key: await view.get(key) for key in await view.keySet()}
     return seen | {"all": values(await read_to_end(session.reader(topic)))}
 
