@@ -155,6 +155,10 @@ EVENTS: Final = 14
 """The format version that adds the history of events. An older backup would copy it."""
 CLEARED_DELAYED: Final = 14
 """The format version from which a subscription stores which delayed messages it has cleared."""
+ADMISSION_POLICIES: Final = 14
+"""The format version from which policies restrict delays, subscribing and unencrypted messages."""
+STORED_PROPERTIES: Final = 14
+"""The format version from which namespaces and subscriptions store properties."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

@@ -61,6 +61,7 @@ class NamespaceRecord:
     pattern_permissions: tuple[PatternPermission, ...] = ()
     description: str = ""
     tags: tuple[str, ...] = ()
+    properties: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +126,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             **({"pattern_permissions": patterns} if patterns else {}),
             **({"description": record.description} if record.description else {}),
             **({"tags": [*record.tags]} if record.tags else {}),
+            **({"properties": dict(record.properties)} if record.properties else {}),
         },
         record.unknown_fields,
     )
@@ -144,6 +146,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         name=reader.text("name"),
         policies=reader.mapping("policies"),
         grants=tuple(map(_grant, reader.items("grants"))),
+        properties=reader.properties(),
         unknown_fields=reader.rest(),
         created_ms=created_ms,
         acls=acls,

@@ -16,6 +16,7 @@ Modules, in reading order:
 - `acls`: creates, lists and deletes ACLs
 - `acl_index`: finds the ACLs that apply to a request
 - `pattern_permissions`: stores and matches RabbitMQ's permissions
+- `properties`: changes and bounds the properties of namespaces, topics and subscriptions
 - `labels`: stores the descriptions and tags of namespaces
 - `roles`: validates role names
 - `spellings`: makes a permission hold under each name of a user or a queue

@@ -1,4 +1,4 @@
-"""The descriptions and tags of namespaces and users. They are stored and shown, and no more."""
+"""The descriptions, tags and properties of namespaces, and users' tags. They have no effect."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, NamespaceRepository
 from tenants.acls import split_namespace
 from tenants.administration import change_in_order, namespace_not_found
+from tenants.properties import PropertyChanges, changed_properties, check_changeable
 
 MAX_DESCRIPTION_CHARACTERS: Final = 1_024
 MAX_TAGS: Final = 32
@@ -79,6 +80,24 @@ class LabelAdministration:
                 await self._namespaces.update(changed, version)
 
         await change_in_order(self._store, attempt, f"namespace {namespace}")
+
+    async def properties(self, namespace: str) -> dict[str, str]:
+        """Return the properties. Raises ResourceNotFound."""
+        record, _ = await self._existing(namespace)
+        return dict(record.properties)
+
+    async def set_properties(self, namespace: str, changes: PropertyChanges) -> dict[str, str]:
+        """Change the named properties, and return all as they were before."""
+        check_changeable(self._level())
+
+        async def attempt() -> dict[str, str]:
+            record, version = await self._existing(namespace)
+            properties = changed_properties(record.properties, changes, "namespace")
+            if properties != record.properties:
+                await self._namespaces.update(replace(record, properties=properties), version)
+            return dict(record.properties)
+
+        return await change_in_order(self._store, attempt, f"namespace {namespace}")
 
     async def _existing(self, namespace: str) -> tuple[NamespaceRecord, int]:
         tenant, name = split_namespace(namespace)

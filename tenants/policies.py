@@ -517,6 +517,33 @@ class TopicPolicies:
         "Whether a batch that is sent again is recognised and stored only once. Only if this is"
         " set do Pulsar's producers also have new messages dropped that repeat a sequence id.",
     )
+    auto_create_subscriptions: bool = _setting(
+        PolicyGroup.TOPICS,
+        True,
+        "Whether a consumer creates its durable subscription on first use.",
+    )
+    encryption_required: bool = _setting(
+        PolicyGroup.TOPICS,
+        False,
+        "Whether messages without end-to-end encryption are refused. Only Pulsar's clients can"
+        " encrypt them.",
+    )
+    delayed_delivery: bool = _setting(
+        PolicyGroup.DELIVERY,
+        True,
+        "Whether new messages wait for their delivery time, or are due at once.",
+    )
+    max_delivery_delay_ms: int = _limit(
+        PolicyGroup.DELIVERY, "Delay in milliseconds above which a message is refused"
+    )
+    delayed_delivery_tick_ms: int = _setting(
+        PolicyGroup.DELIVERY,
+        1_000,
+        "The `tickTime` that Pulsar's tools see. A message is due at its own time, whatever"
+        " this is.",
+        minimum=0,
+        maximum=INT64_MAX,
+    )
     schema_compatibility: SchemaCompatibility = _setting(  # noqa: RUF009
         PolicyGroup.SCHEMAS,
         SchemaCompatibility.FULL,

@@ -467,6 +467,8 @@ class Access:
     """If true, the topic must exist, and this broker must be its leader."""
     checks_quota: bool = False
     """If true, the producer is refused while a quota would reject its batches."""
+    is_unencrypted: bool = False
+    """Whether the producer has declared that it does not encrypt its messages."""
 
 
 SHARED_ACCESS = Access()
@@ -567,6 +569,8 @@ class OpenConsumer:
 
     Its failed messages do not hold their keys.
     """
+    properties: tuple[tuple[str, str], ...] = ()
+    """The properties that a new subscription gets."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -275,7 +275,8 @@ class Broker:
         name = await self._authorize(principal, PRODUCE, topic)
         # Without access control, only its name identifies a broker's own producer.
         may_be_broker = principal.is_broker or not self.access.on
-        if not (may_be_broker and is_offsets_producer(name, producer_name)):
+        copies_offsets = may_be_broker and is_offsets_producer(name, producer_name)
+        if not copies_offsets:
             await self.internal_topics.refuse("publish to", name)
         use = self.connections.use(principal, PRODUCE, Resource.of(name))
         known = None
@@ -290,6 +291,7 @@ class Broker:
         session = await opened.publishing.open_producer(
             producer_name, producer_epoch, reply, ended, access
         )
+        session.is_exempt = forwards or copies_offsets
         session.host, session.protocol = principal.host, principal.protocol
         if (client := principal.client) and client.protocol not in (HTTP, ROCKETMQ):
             session.client = client  # the gateway's producers serve many clients

@@ -21,7 +21,12 @@ from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.compacted_log import CompactedLog
 from broker.topic.on_done import done
-from broker.topic.state.state_records import StateRecord, SubscriptionCreated, SubscriptionDeleted
+from broker.topic.state.state_records import (
+    PropertiesSet,
+    StateRecord,
+    SubscriptionCreated,
+    SubscriptionDeleted,
+)
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions import broadcast_groups
 from broker.topic.subscriptions.agreement import settings_of
@@ -167,9 +172,20 @@ class Subscribing:
             if name not in self._by_name:
                 self.check_subscription_limit()
         found = await self.obtain(name, request.kind, floor, settings, durable=request.durable)
+        if request.properties and found.is_new and not found.options.properties:
+            await self.set_properties(found, request.properties)
         self._topic.replication.subscribed(found, requested=request.replicated)
         self._topic.expiry_timer.check_soon()
         return found
+
+    async def set_properties(
+        self, subscription: Subscription, properties: tuple[tuple[str, str], ...]
+    ) -> None:
+        """Replace the properties of a subscription, and wait until they are stored."""
+        record = PropertiesSet(subscription.name, properties)
+        subscription.restore(record)
+        if subscription.durable:
+            await self._write(record)
 
     async def _first_ordinal(self, request: OpenConsumer) -> int:
         initial = start_of(request, self._log.managed.record.created_ms)

@@ -35,6 +35,7 @@ from broker.topic.state.state_records import (
     InputsAborted,
     LogLength,
     OptionsSet,
+    PropertiesSet,
     Redelivered,
     ScheduleProgress,
     ScheduleSourcesAdvanced,
@@ -65,6 +66,7 @@ from metadata.levels import (
     RELEASE_TIMES,
     SKIPPED_MESSAGES,
     SOURCE_DETAILS,
+    STORED_PROPERTIES,
     STORED_ROLES,
     SUSPECTS,
     TOPIC_SUBSCRIPTIONS,
@@ -275,6 +277,7 @@ class TopicState:
                 | Redelivered()
                 | FilterSet()
                 | OptionsSet()
+                | PropertiesSet()
                 | ConsumersCounted()
                 | SeeksCounted()
                 | EpochPassed()
@@ -331,6 +334,8 @@ class TopicState:
     def _is_readable_by_all(self, record: StateRecord) -> bool:
         if isinstance(record, ConsumersCounted | SeeksCounted):
             return self.level() >= TOPIC_SUBSCRIPTIONS
+        if isinstance(record, PropertiesSet):
+            return self.level() >= STORED_PROPERTIES
         if isinstance(record, MessagesReleased):
             return self.level() >= RELEASE_TIMES
         if isinstance(record, MessagesSkipped):

@@ -312,6 +312,10 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             Acl("User:app", "read", "topic", "bills-", "prefixed", "deny", "10.0.0.1"),)),
         encode_namespace, decode_namespace,
     ),
+    "namespace_properties": (
+        NamespaceRecord("acme", "billing", properties=(("team", "eu"),)),
+        encode_namespace, decode_namespace,
+    ),
     "namespace_labels": (
         NamespaceRecord("acme", "billing", description="Bills", tags=("eu",)),
         encode_namespace, decode_namespace,

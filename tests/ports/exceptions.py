@@ -106,6 +106,12 @@ ROWS = (
         " rate and limit of unacknowledged messages, also in a shared subscription.",
     ),
     Row(
+        (KAFKA, AMQP, MQTT),
+        ("`auto_create_subscriptions`",),
+        "Consumer groups and sessions are not subscriptions, and a queue is declared before it is"
+        " consumed. Kafka's share groups obey the policy.",
+    ),
+    Row(
         (AMQP, MQTT, ROCKETMQ),
         _LISTING,
         "Nothing is revealed, because the protocol has no request that lists them.",

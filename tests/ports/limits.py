@@ -101,6 +101,23 @@ def schema_validation(case: Case) -> None:
     refuses_until(case, partial(case.publishes, OTHER_TOPIC), lift)
 
 
+@limit("encryption_required")
+def encryption(case: Case) -> None:
+    (connected := case.client()).publish(TOPIC, b"x")
+    case.set(encryption_required=True)
+    case.soon_refused(partial(connected.publish, TOPIC, b"x"))
+    refuses_until(case, case.publishes, partial(case.set, encryption_required=None))
+
+
+@limit("auto_create_subscriptions")
+def auto_subscription(case: Case) -> None:
+    case.set(OTHER_TOPIC, auto_create_subscriptions=False)
+    case.add_topic(OTHER_TOPIC)
+    assert refusal_of(partial(subscribes, case, OTHER_TOPIC))
+    case.admin.subscriptions.create(case.full(OTHER_TOPIC), GROUP)
+    case.consumes(OTHER_TOPIC)
+
+
 # --- counts
 
 

@@ -51,6 +51,8 @@ _NOT_PER_PORT = {
         auto_create_partitions global_order deduplication consumer_return_ms priority_dispatch""",
     "The schema registry applies it to new schemas, which most protocols cannot send.": """
         schema_compatibility schema_auto_update""",
+    "Each protocol has its own way to delay a message, and the tests of that cover it.": """
+        delayed_delivery max_delivery_delay_ms delayed_delivery_tick_ms""",
     "It refuses a call of an administrator, not a client of a port.": f"{OF_TENANT}max_users",
     "It changes an admin call, which gRPC and REST share.": "clear_backlog_drops_delayed",
     "It is an option of one protocol.": """

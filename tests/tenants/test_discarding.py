@@ -14,6 +14,8 @@ HARMLESS = """
     auto_create_partitions max_unacked_messages_per_consumer max_unacked_messages_per_subscription
     consumer_return_ms primary_brokers secondary_brokers anti_affinity_group global_order
     schema_compatibility schema_auto_update schema_validation_enforced publish_rate_messages
+    auto_create_subscriptions encryption_required delayed_delivery max_delivery_delay_ms
+    delayed_delivery_tick_ms
     publish_rate_bytes dispatch_rate_messages dispatch_rate_bytes dispatch_rate_period_s
     subscription_dispatch_rate_messages subscription_dispatch_rate_bytes
     subscription_dispatch_rate_period_s subscribe_rate subscribe_rate_period_s

@@ -15,7 +15,7 @@ from broker.api.requests import InitialPosition, Joining, OpenConsumer, Subscrip
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.topic.subscriptions import broadcast_groups
 from broker.topic.subscriptions.agreement import agreed_settings, settings_of
-from broker.topic.subscriptions.start import kept_from
+from broker.topic.subscriptions.start import kept_from, not_created
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.errors import PartitionNotFound, TopicNotFound
@@ -142,6 +142,8 @@ class TopicSubscriptions:
         """
         name = TopicName.parse(topic.name)
         lasting = name.persistent and request.durable and request.subscription
+        if lasting and not topic.policies.auto_create_subscriptions:
+            await self._require_existing(topic, request.subscription)
         if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
             return request
         own_name = broadcast_groups.with_internal_name(
@@ -164,6 +166,14 @@ class TopicSubscriptions:
         topic.check_consumer_limit()
         skipped = await self.subscribe(base, replace(request, subscription=own_name), fits)
         return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
+
+    async def _require_existing(self, topic: Topic, subscription: str) -> None:
+        """Raise SubscriptionNotFound unless the partition or its topic has the subscription."""
+        if topic.state.subscriptions.shown(subscription):
+            return
+        base = await self.base_of(TopicName.parse(topic.name))
+        if base is None or not await self.records.find(base, paths.key_of(subscription)):
+            raise not_created(topic.name, subscription)
 
     def _link(self, subscription: Subscription, base: PartitionedTopicRecord) -> None:
         subscription.delete_record = partial(self.records.delete, base, subscription.name)

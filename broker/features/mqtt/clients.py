@@ -26,6 +26,7 @@ from broker.features.mqtt.state.records import Attached, Opened
 from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import MqttStore
 from broker.features.mqtt.subscribing import Subscribing
+from broker.topic.publishing.message_policies import unencrypted_error
 from magnetar.abridge import MAX_VALUE_CHARACTERS, abridged, quoted
 from magnetar.admin.device_values import Takeover
 from magnetar.errors import MagnetarError
@@ -156,7 +157,7 @@ class Clients:
             assert session.attached is not None
             self._accept(connection, session, wanted, session.attached.was_present)
             return
-        if (refusal := self._refusal(wanted)) is not None:
+        if (refusal := self._refusal(wanted, has_will=event.HasField("message"))) is not None:
             self._journal.send(
                 connection, kind=Event.CONNACK, reason=reason_of(refusal), problem=str(refusal)
             )
@@ -298,7 +299,9 @@ class Clients:
         if disconnect.request:
             self._journal.send(connection, request=disconnect.request)
 
-    def _refusal(self, wanted: Connect) -> MagnetarError | None:
+    def _refusal(self, wanted: Connect, *, has_will: bool) -> MagnetarError | None:
+        if self._host.policies.encryption_required and has_will:
+            return unencrypted_error(self._host.name)
         if (session := self._store.by_client.get(wanted.client_id)) is None:
             if len(self._store.sessions) < self._limits.max_sessions:
                 return None

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
+from broker.topic.publishing.message_policies import check_delay
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.strict_ids import has_batch_from, last_pushed
 from magnetar.abridge import quoted
@@ -56,7 +57,7 @@ def split(
 ) -> list[bytes]:
     """Return the batches to publish instead of this one, or none if it has no delay header.
 
-    Raises InvalidFrame, MessageTooLarge, or an error of `sequence_ids`.
+    Raises InvalidArgument, InvalidFrame, MessageTooLarge, or an error of `sequence_ids`.
     """
     later, at_once = _Part([], []), _Part([], [])
     for index, sent in enumerate(records):
@@ -68,6 +69,12 @@ def split(
             later.due_ms.append(due_ms)
     if not later.records:
         return []
+    start = header.producer_epoch, header.base_sequence
+    is_resent = header.producer_id >= 0 and any(
+        has_batch_from(source, *start) for source in session.sources
+    )
+    if not is_resent:  # the topic would refuse only the delayed part
+        check_delay(max(later.due_ms) - now_ms, session.policies)
     first_id = following_id = None
     if header.producer_id >= 0:
         first_id, last_id = sequence_ids(0, len(later.records))

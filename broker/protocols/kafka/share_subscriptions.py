@@ -15,6 +15,7 @@ from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.share_configs import configs_of
 from broker.service.administration.groups.shares import ShareAdministration
 from broker.service.administration.requests import AdministrationApi
+from broker.topic.subscriptions.start import not_created
 from magnetar import enums
 from magnetar.errors import ResourceExists
 from magnetar.topic import TopicName
@@ -49,11 +50,22 @@ async def subscribe(
                 f"the share group has too many topics: the limit is {MAX_TOPICS:,}; delete its"
                 " offsets of unused topics",
             )
+    for name in sorted(changes.keys() & topics.keys()):
+        await _check_auto_creation(client, group, topics[name].name)
     # The record precedes the subscriptions, so that its limit refuses a group without any.
     await shares.change(client.namespace, group, lambda stored: replace(stored, exists=True))
     for name in sorted(changes.keys() & topics.keys()):
         await create_subscription(client, record, topics[name])
     await shares.change_topics(client.namespace, group, changes, gone)
+
+
+async def _check_auto_creation(client: Client, group: str, topic: TopicName) -> None:
+    if (await client.broker.resolver.resolve(topic)).auto_create_subscriptions:
+        return
+    async with _administration(client, "subscriptions.list", topic) as api:
+        existing = await api.topics.subscriptions.list(topic.full)
+    if group not in existing:  # clients report this code with its message, and do not retry
+        raise Refusal(Code.INVALID_REQUEST, str(not_created(topic.full, group)))
 
 
 async def create_subscription(

@@ -867,6 +867,7 @@ class OpenProducer(_message.Message):
     PRODUCER_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     PRODUCER_NAME_FIELD_NUMBER: _builtins.int
+    ENCRYPTED_FIELD_NUMBER: _builtins.int
     SCHEMA_FIELD_NUMBER: _builtins.int
     ACCESS_MODE_FIELD_NUMBER: _builtins.int
     TOPIC_EPOCH_FIELD_NUMBER: _builtins.int
@@ -875,6 +876,7 @@ class OpenProducer(_message.Message):
     producer_id: _builtins.int
     request_id: _builtins.int
     producer_name: _builtins.str
+    encrypted: _builtins.bool
     access_mode: _builtins.int
     topic_epoch: _builtins.int
     initial_subscription: _builtins.str
@@ -887,14 +889,15 @@ class OpenProducer(_message.Message):
         producer_id: _builtins.int | None = ...,
         request_id: _builtins.int | None = ...,
         producer_name: _builtins.str | None = ...,
+        encrypted: _builtins.bool | None = ...,
         schema: Global___Schema | None = ...,
         access_mode: _builtins.int | None = ...,
         topic_epoch: _builtins.int | None = ...,
         initial_subscription: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "initial_subscription", b"initial_subscription", "producer_id", b"producer_id", "producer_name", b"producer_name", "request_id", b"request_id", "schema", b"schema", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "encrypted", b"encrypted", "initial_subscription", b"initial_subscription", "producer_id", b"producer_id", "producer_name", b"producer_name", "request_id", b"request_id", "schema", b"schema", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "initial_subscription", b"initial_subscription", "producer_id", b"producer_id", "producer_name", b"producer_name", "request_id", b"request_id", "schema", b"schema", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "encrypted", b"encrypted", "initial_subscription", b"initial_subscription", "producer_id", b"producer_id", "producer_name", b"producer_name", "request_id", b"request_id", "schema", b"schema", "topic", b"topic", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1093,6 +1096,7 @@ class Subscribe(_message.Message):
     MAY_CREATE_FIELD_NUMBER: _builtins.int
     START_AGO_S_FIELD_NUMBER: _builtins.int
     KEY_SHARED_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_PROPERTIES_FIELD_NUMBER: _builtins.int
     CONSUMER_EPOCH_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
@@ -1114,6 +1118,8 @@ class Subscribe(_message.Message):
     def schema(self) -> Global___Schema: ...
     @_builtins.property
     def key_shared(self) -> Global___KeyShared: ...
+    @_builtins.property
+    def subscription_properties(self) -> _containers.RepeatedCompositeFieldContainer[Global___Property]: ...
     def __init__(
         self,
         *,
@@ -1133,11 +1139,12 @@ class Subscribe(_message.Message):
         may_create: _builtins.bool | None = ...,
         start_ago_s: _builtins.int | None = ...,
         key_shared: Global___KeyShared | None = ...,
+        subscription_properties: _abc.Iterable[Global___Property] | None = ...,
         consumer_epoch: _builtins.int | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["consumer_epoch", b"consumer_epoch", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "durable", b"durable", "initial_position", b"initial_position", "key_shared", b"key_shared", "may_create", b"may_create", "priority_level", b"priority_level", "read_compacted", b"read_compacted", "replicated", b"replicated", "request_id", b"request_id", "schema", b"schema", "start", b"start", "start_ago_s", b"start_ago_s", "subscription", b"subscription", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_epoch", b"consumer_epoch", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "durable", b"durable", "initial_position", b"initial_position", "key_shared", b"key_shared", "may_create", b"may_create", "priority_level", b"priority_level", "read_compacted", b"read_compacted", "replicated", b"replicated", "request_id", b"request_id", "schema", b"schema", "start", b"start", "start_ago_s", b"start_ago_s", "subscription", b"subscription", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_epoch", b"consumer_epoch", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "durable", b"durable", "initial_position", b"initial_position", "key_shared", b"key_shared", "may_create", b"may_create", "priority_level", b"priority_level", "read_compacted", b"read_compacted", "replicated", b"replicated", "request_id", b"request_id", "schema", b"schema", "start", b"start", "start_ago_s", b"start_ago_s", "subscription", b"subscription", "subscription_properties", b"subscription_properties", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -62,6 +62,7 @@ from magnetar.errors import (
 )
 from magnetar.topic import TopicName
 from serverlib.runtime.cycles import free_when_unused
+from tenants.properties import changed_properties
 
 MAX_PERMITS: Final = 1 << 31
 MAX_SEEKS: Final = 10_000
@@ -270,6 +271,7 @@ class Consumer:
             time_ms = max(self._client.broker.clock.wall_ms() - request.start_ago_s * 1000, 1)
         elif request.HasField("start") and not request.durable:
             start = start_position(request.start)
+        properties = {text(pair.key): text(pair.value) for pair in request.subscription_properties}
         return OpenConsumer(
             topic=name.full,
             subscription=subscription,
@@ -294,6 +296,7 @@ class Consumer:
                 request.type == SubscriptionKind.KEY_SHARED
                 and request.key_shared.allows_out_of_order
             ),
+            properties=changed_properties((), properties, "subscription"),
         )
 
     # --- delivering

@@ -212,6 +212,7 @@ class Producer:
             takes_name_over=is_generated,
             has_generated_name=is_generated,
             checks_quota=True,
+            is_unencrypted=not request.encrypted,
         )
         schema = schema_of(request.schema)
         principal = self._producers.login.principal_for(self)

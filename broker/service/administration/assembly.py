@@ -63,7 +63,13 @@ from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
-from metadata.levels import CLEARED_DELAYED, MQTT_EXCHANGE, SUSPENDED_EXPIRY, TIMED_COMPACTION
+from metadata.levels import (
+    ADMISSION_POLICIES,
+    CLEARED_DELAYED,
+    MQTT_EXCHANGE,
+    SUSPENDED_EXPIRY,
+    TIMED_COMPACTION,
+)
 from metadata.store import MetadataStore
 from serverlib.runtime.tls import TlsSettings
 from tenants.acls import AclAdministration
@@ -270,6 +276,17 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
         raise NotSupported(
             "cannot set clear_backlog_drops_delayed during an upgrade, because older brokers would"
             " ignore it; try again ten minutes after all brokers were upgraded"
+        )
+    admission = {
+        "auto_create_subscriptions",
+        "delayed_delivery",
+        "encryption_required",
+        "max_delivery_delay_ms",
+    }.intersection(names)
+    if admission and broker.parts.site.level() < ADMISSION_POLICIES:
+        raise NotSupported(
+            f"cannot change {min(admission)} during an upgrade, because older brokers would ignore"
+            " it; try again ten minutes after all brokers were upgraded"
         )
     if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
         raise NotSupported(

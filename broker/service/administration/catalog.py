@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from broker.access.control import TopicFilter
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from broker.service.administration.limits import MAX_CONCURRENT_PARTITIONS, PROPERTIES_BYTES
+from broker.service.administration.limits import MAX_CONCURRENT_PARTITIONS
 from broker.service.administration.listing import check_page, page_of, split_namespace
 from magnetar.admin.topic_values import TopicInfo, TopicPage, TopicSummary
-from magnetar.errors import InvalidArgument, NotFound, NotSupported, ResourceNotFound, TopicNotFound
+from magnetar.errors import NotFound, NotSupported, ResourceNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.backups import running_backup
 from metadata.brokers import BrokerDirectory
 from metadata.deletion_marks import DeletionMarks
-from metadata.partitioned_topics import PartitionedTopicRecord
+from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository
 from metadata.topics import TopicRecord
 from tenants.errors import NamespaceNotFound
+from tenants.properties import PropertyChanges, changed_properties
 from tenants.topic_settings import delete_topic_settings
 
 
@@ -72,7 +74,7 @@ class AdministeredCatalog:
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
         name = _persistent(topic)
-        checked = checked_properties(properties or {})
+        checked = dict(changed_properties((), properties or {}, "topic"))
         try:
             await self._catalog.create_topic(name, partitions, checked)
         except NamespaceNotFound as error:
@@ -82,6 +84,22 @@ class AdministeredCatalog:
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
         await self._catalog.grow_topic(_persistent(topic), partitions)
         return await self.get(topic)
+
+    async def set_properties_if_partitioned(self, topic: str, changes: PropertyChanges) -> bool:
+        """Return False for a topic without partitions, whose record only its owner may write."""
+        name = _persistent(topic)
+        if isinstance(await self._catalog.existing(name), TopicRecord):
+            return False
+        try:
+            await PartitionedTopicRepository(self._store).change(
+                name.full,
+                lambda record: replace(
+                    record, properties=changed_properties(record.properties, changes, "topic")
+                ),
+            )
+        except NotFound:
+            raise TopicNotFound(f"{name.full} was deleted during the request") from None
+        return True
 
     async def close_partitions(self, name: TopicName) -> None:
         """Mark a partitioned topic as being deleted, so that no more partitions are created."""
@@ -189,12 +207,3 @@ def _persistent(topic: str) -> TopicName:
             f"cannot create or change {name.full} with an admin call: the topic is not persistent"
         )
     return name
-
-
-def checked_properties(properties: Mapping[str, str]) -> dict[str, str]:
-    size = sum(len(key.encode()) + len(value.encode()) for key, value in properties.items())
-    if size > PROPERTIES_BYTES:
-        raise InvalidArgument(
-            f"topic properties are too large: {size} bytes, the limit is {PROPERTIES_BYTES} bytes"
-        )
-    return dict(properties)

@@ -11,7 +11,7 @@ either of the last two, the call may or may not have taken effect.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, RetainedPage
@@ -54,11 +54,22 @@ class SubscriptionOperations(Protocol):
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         """Move the subscription to a position. Its consumers stay connected."""
 
+    async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
+        """Move the subscription to the message that follows this one."""
+
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         """Skip messages by acknowledging them, and return the total number skipped.
 
         `messages` is the number to skip in each partition.
         """
+
+    async def properties(self, topic: str, subscription: str) -> dict[str, str]:
+        """Return the properties of a subscription."""
+
+    async def replace_properties(
+        self, topic: str, subscription: str, properties: Mapping[str, str]
+    ) -> None:
+        """Replace all properties of a subscription."""
 
     async def replicate(self, topic: str, subscription: str) -> None:
         """Start replicating the subscription's acknowledgements to the topic's other clusters."""

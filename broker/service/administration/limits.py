@@ -33,5 +33,3 @@ PEEK_READ_BYTES: Final = 1 << 20
 SEARCH_STEP_S: Final = 0.5
 """The time after which a search returns its matches and progress."""
 PATTERN_CHARACTERS: Final = 1_024
-PROPERTIES_BYTES: Final = 64 << 10
-"""Maximum total size of a topic's properties."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
@@ -25,6 +26,7 @@ from broker.service.administration.stored_messages import message_at, position_a
 from broker.service.administration.transactions.half_messages import LocalHalfMessages
 from broker.service.broker import Broker
 from broker.topic.retention.space_report import space_report
+from ledger.managed_log import ManagedLog
 from magnetar.admin.topic_values import (
     SpaceReport,
     StoredMessage,
@@ -38,6 +40,7 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
+from tenants.properties import PropertyChanges, changed_properties
 
 FIRST_BYTES: Final = 1
 """The byte limit to use for reading exactly one entry. A read always returns at least one entry."""
@@ -94,6 +97,16 @@ class LocalTopics:
         below = None if before is None else position_of(before, TopicName.parse(topic)).ledger_id
         found = await self._broker.existing_topic(topic)
         await found.offloader.request(None if below is None else LedgerId(below), keep_bytes)
+
+    async def set_properties(self, topic: str, changes: PropertyChanges) -> None:
+        found = await self._broker.existing_topic(topic)
+        if not isinstance(found.log.managed, ManagedLog):
+            raise NotSupported(f"{topic} is only in memory, so it has no properties")
+        await found.log.managed.update_record(
+            lambda record: replace(
+                record, properties=changed_properties(record.properties, changes, "topic")
+            )
+        )
 
     async def unload(self, topic: str) -> None:
         found = await self._broker.existing_topic(topic)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from broker.service.administration.limits import PAGE_ITEMS, PAGE_ITEMS_MAX
 from broker.service.broker import Broker
+from broker.topic.publishing.message_policies import check_delay
 from broker.topic.schedule.interface import ScheduledMessage as Waiting
 from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
 from magnetar.entry import SchedulePlace
@@ -43,6 +44,7 @@ class LocalSchedule:
     ) -> ScheduleOutcome:
         place = _place(topic, scheduled_id)
         found = await self._broker.existing_topic(topic)
+        check_delay(deliver_at_ms - self._broker.clock.wall_ms(), found.policies)
         return ScheduleOutcome((await found.schedule.move(place, deliver_at_ms)).value)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from broker.api.requests import OpenConsumer
@@ -36,6 +36,7 @@ from magnetar.errors import (
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from tenants.properties import changed_properties, check_changeable
 
 
 class Selection(NamedTuple):
@@ -168,9 +169,30 @@ class LocalSubscriptions:
         for one in selected:
             await one.seek(place.position, place.initial, place.time_ms)
 
+    async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
+        owner, selected = await self._select(topic, subscription, "")
+        place = place_of(message_id, TopicName.parse(topic))
+        assert place.position is not None
+        check_ledger_of(owner, place.position)
+        for member in selected:
+            await member.seek(place.position, place.initial, place.time_ms, inclusive=False)
+
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         owner, selected = await self._select(topic, subscription, member)
         return await _sum_over(selected, lambda one: skip_messages(owner.log, one, messages))
+
+    async def properties(self, topic: str, subscription: str) -> dict[str, str]:
+        _, selected = await self._select(topic, subscription, "")
+        return dict(pair for member in selected for pair in member.options.properties)
+
+    async def replace_properties(
+        self, topic: str, subscription: str, properties: Mapping[str, str]
+    ) -> None:
+        check_changeable(self._broker.format_level())
+        checked = changed_properties((), properties, "subscription")
+        owner, selected = await self._select(topic, subscription, "")
+        for member in selected:
+            await owner.subscribing.set_properties(member, checked)
 
     async def replicate(self, topic: str, subscription: str) -> None:
         owner, selected = await self._select(topic, subscription, "")

@@ -22,6 +22,7 @@ from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from metadata.operations import OperationKind
+from tenants.properties import PropertyChanges
 
 
 class RoutedAdministration:
@@ -190,6 +191,14 @@ class RoutedTopics:
             await _partition_of(self._routing, topic, before),
             lambda owner, name: owner.topics.offload(name, before=before),
         )
+
+    async def set_properties(self, topic: str, changes: PropertyChanges) -> None:
+        """Set the named properties, and remove those whose value is None."""
+        if not await self._catalog.set_properties_if_partitioned(topic, changes):
+            await self._routing.at_owner(
+                TopicName.parse(topic),
+                lambda owner, name: owner.topics.set_properties(name, changes),
+            )
 
     async def unload(self, topic: str) -> None:
         """Close the topic at its owner; its next use loads it again.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from broker.service.administration.local_subscriptions import has_consumers
 from broker.service.administration.merging import sum_of_partitions
@@ -103,6 +103,13 @@ class RoutedSubscriptions:
             lambda owner, name: owner.subscriptions.seek(name, subscription, where, member=member),
         )
 
+    async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
+        await self._refuse_id(topic, message_id)
+        await self._routing.at_subscribed_partitions(
+            topic,
+            lambda owner, name: owner.subscriptions.seek_after(name, subscription, message_id),
+        )
+
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
@@ -120,6 +127,22 @@ class RoutedSubscriptions:
                     name, subscription, messages, member=member
                 ),
             )
+        )
+
+    async def properties(self, topic: str, subscription: str) -> dict[str, str]:
+        found = await self._routing.at_subscribed_partitions(
+            topic, lambda owner, name: owner.subscriptions.properties(name, subscription)
+        )
+        return found[0]  # a partition that was added later may have none
+
+    async def replace_properties(
+        self, topic: str, subscription: str, properties: Mapping[str, str]
+    ) -> None:
+        await self._routing.at_subscribed_partitions(
+            topic,
+            lambda owner, name: owner.subscriptions.replace_properties(
+                name, subscription, properties
+            ),
         )
 
     async def replicate(self, topic: str, subscription: str) -> None:

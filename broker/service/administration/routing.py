@@ -42,6 +42,7 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from tenants.properties import PropertyChanges
 
 Result = TypeVar("Result")
 
@@ -60,6 +61,8 @@ class OwnerTopicOperations(Protocol):
     async def offload(
         self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
     ) -> None: ...
+
+    async def set_properties(self, topic: str, changes: PropertyChanges) -> None: ...
 
     async def unload(self, topic: str) -> None: ...
 

@@ -11,11 +11,14 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field
+from datetime import timedelta
 from functools import partial
 from typing import Final
 
+from broker.api.half_messages import is_held
 from broker.service.gateway.values import Overloaded, PartlyStored, Published, PublishRequest
 from broker.settings import GatewayLimits
+from broker.topic.publishing.message_policies import check_delay
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.client import Client
 from magnetar.entry import Codec
@@ -173,6 +176,10 @@ class Producers:
                 f"{topic.full} is not persistent, so it cannot delay messages; use a persistent"
                 " topic"
             )
+        if isinstance(message.deliver_after, timedelta):
+            check_delay(message.deliver_after // timedelta(milliseconds=1), policies)
+        elif options.deliver_at_ms and not is_held(options.deliver_at_ms):
+            check_delay(options.deliver_at_ms - self._clock.wall_ms(), policies)
         size = stored = len(message.content) + options.size_bytes
         max_bytes = policies.max_message_size_bytes
         if max_bytes - MAX_FRAMING_BYTES < size <= max_bytes:

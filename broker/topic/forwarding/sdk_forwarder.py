@@ -20,7 +20,13 @@ from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.authentication import Authentication
 from magnetar.client import Client
 from magnetar.enums import InitialPosition
-from magnetar.errors import AlreadyClosed, ConsumerBusy, MagnetarError
+from magnetar.errors import (
+    AlreadyClosed,
+    ConsumerBusy,
+    MagnetarError,
+    ResourceExists,
+    SubscriptionNotFound,
+)
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
@@ -71,11 +77,16 @@ class SdkForwarder:
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         log = await self._log_of(topic)
-        with suppress(ConsumerBusy):  # it is in use, so it exists
-            consumer = await self._shared_client().subscribe(
-                log, subscription, initial_position=InitialPosition.Earliest
-            )
-            await consumer.close()
+        client = self._shared_client()
+        with suppress(ConsumerBusy, ResourceExists):  # both mean that it exists
+            try:
+                consumer = await client.subscribe(
+                    log, subscription, initial_position=InitialPosition.Earliest
+                )
+            except SubscriptionNotFound:  # `auto_create_subscriptions` is off
+                await client.admin.subscriptions.create(log, subscription, InitialPosition.Earliest)
+            else:
+                await consumer.close()
 
     async def redrive(self, principal: Principal, request: RedriveRequest) -> RedriveProgress:
         """Redrive a topic with the permissions of `principal` instead of the broker's."""

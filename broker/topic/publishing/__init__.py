@@ -11,6 +11,7 @@
 - `renumbering`: notices that such a producer numbers its messages anew.
 - `strict_ids`: checks the sequence numbers of idempotent producers.
 - `strict_producers`: describes the idempotent producers that a topic knows.
+- `message_policies`: checks the encryption and the delay of new messages
 - `delayed_intake`: stores batches that are to be delivered at a later time.
 - `publish_gate`: stops publishing if the topic is terminated or exceeds its backlog quota.
 - `throttle`: enforces the publish rate limit.

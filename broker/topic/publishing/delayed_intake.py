@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from enum import Enum
 
+from broker.api.half_messages import is_held
 from broker.api.requests import Receipt
+from broker.topic.publishing.message_policies import check_delay
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.resends import settle_if_known
 from broker.topic.schedule.schedule import Schedule
@@ -88,6 +90,14 @@ class Intake:
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED
+        policies = session.policies
+        if not policies.delayed_delivery:
+            now_ms = self._clock.wall_ms()
+            times_ms = [time_ms if is_held(time_ms) else now_ms for time_ms in times_ms]
+            batch = with_delivery_times(batch, times_ms)
+        elif policies.max_delivery_delay_ms > 0 and not session.is_exempt:
+            latest_ms = max((time_ms for time_ms in times_ms if not is_held(time_ms)), default=0)
+            check_delay(latest_ms - self._clock.wall_ms(), policies)
         in_flight = source.push_batch(header)
         began_s = self._clock.monotonic_s()
 

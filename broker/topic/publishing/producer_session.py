@@ -96,6 +96,7 @@ class ProducerSession:
         "held",
         "host",
         "is_counted",
+        "is_exempt",
         "is_finished",
         "is_strict",
         "keeps_partition",
@@ -151,6 +152,8 @@ class ProducerSession:
         self.has_turn = False
         """Whether the next batch has waited for the memory budget, and need not wait again."""
         self.may_send_dead_letters = False
+        self.is_exempt = False
+        """Whether its messages were accepted before, so `message_policies` does not refuse them."""
         self.closed = False
         self._held_up = ""
         self.on_held_up: Callable[[str], None] = lambda _reason: None

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Protocol
@@ -34,6 +35,7 @@ from broker.topic.on_done import OnDone
 from broker.topic.publishing.confirmations import Confirmations, Stored
 from broker.topic.publishing.delayed_intake import Intake, Verdict
 from broker.topic.publishing.duplicates import Duplicates
+from broker.topic.publishing.message_policies import is_encrypted, unencrypted_error
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import Arrived, ProducerSession
 from broker.topic.publishing.publish_gate import PublishGate
@@ -351,12 +353,14 @@ class Publishing:
         return session
 
     def _check_access(self, access: Access, created_ms: int) -> None:
-        """Refuse an access mode that this topic lacks, or a producer of a removed partition."""
+        """Refuse a kind of producer that this topic cannot have, or one of a removed partition."""
         if access.mode is not AccessMode.SHARED and not self._log.managed.persistent:
             raise NotSupported(
                 f"{self.name} is not persistent, so it cannot have an exclusive producer; use a"
                 " persistent topic, or a shared producer"
             )
+        if access.is_unencrypted and self._host.policies.encryption_required:
+            raise unencrypted_error(self.name)
         if self.layout.epoch and access.topic_created_ms not in (0, created_ms):
             raise PartitionNotFound(f"{self.name} was removed, and has been added again")
 
@@ -663,6 +667,8 @@ class Publishing:
         may_refuse = session.outdated or self._host.publish_gate.may_refuse
         if may_refuse and self._refuses(session, receipt):
             return
+        if self._host.policies.encryption_required and self._refuses_unencrypted(session, arrived):
+            return
         if header.flags & Flag.TRANSACTION and not self._joins_transaction(session, arrived):
             return
         if session.may_send_dead_letters:
@@ -711,7 +717,10 @@ class Publishing:
                 batch,
                 header,
                 self._host.policies.deduplication or session.is_strict,
-                partial(self._refuses, session, receipt),
+                lambda: (
+                    self._refuses(session, receipt)
+                    or self._refuses_unencrypted(session, (receipt, batch, header))
+                ),
             )
         except (InvalidArgument, NotSupported) as error:
             self._refuse(session, receipt, error)
@@ -729,6 +738,16 @@ class Publishing:
             session.settle(receipt, error=LayoutChanged(f"{self.name} was resized"))
             return True
         return self._host.publish_gate.refuses(partial(self._refuse, session, receipt))
+
+    def _refuses_unencrypted(self, session: ProducerSession, arrived: Arrived) -> bool:
+        receipt, batch, header = arrived
+        if session.is_exempt or not self._host.policies.encryption_required:
+            return False
+        with suppress(InvalidFrame):
+            if is_encrypted(batch, header):
+                return False
+        self._refuse(session, receipt, unencrypted_error(self.name))
+        return True
 
     def _refuse(self, session: ProducerSession, receipt: Receipt, error: MagnetarError) -> None:
         self._counters.refused_batches += 1

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum, unique
+from itertools import chain
 
 from broker.api.requests import SubscriptionKind
 from broker.topic.state.offset_records import OffsetRecord
@@ -66,6 +67,14 @@ class FilterSet:
     name: str
     tags: str
     expression: str
+
+
+@dataclass(frozen=True, slots=True)
+class PropertiesSet:
+    """A record of all properties of a subscription."""
+
+    name: str
+    properties: tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -354,6 +363,7 @@ _Record = (
     | Checkpoint
     | FilterSet
     | OptionsSet
+    | PropertiesSet
     | ForwardPlanned
     | Suspected
     | InputsAborted
@@ -388,6 +398,7 @@ class _Kind(IntEnum):
     CHECKPOINT = 8
     FILTER_SET = 16
     OPTIONS_SET = 17
+    PROPERTIES_SET = 121
     FORWARD_PLANNED = 22
     SCHEDULE_PROGRESS = 24
     SCHEDULE_SOURCES_ADVANCED = 25
@@ -409,21 +420,21 @@ class _Kind(IntEnum):
 def _write(record: _Record) -> Writer:
     match record:
         case SubscriptionCreated():
-            out = Writer(_Kind.SUBSCRIPTION_CREATED)
-            out.text(record.name)
-            for value in (record.kind, record.floor, record.created_ms):
-                out.number(value)
+            out = Writer(_Kind.SUBSCRIPTION_CREATED).values(
+                record.name, record.kind, record.floor, record.created_ms
+            )
         case SubscriptionDeleted():
             out = Writer(_Kind.SUBSCRIPTION_DELETED).values(record.name)
         case Acknowledged():
-            out = Writer(_Kind.ACKNOWLEDGED)
-            out.text(record.name)
-            out.number(record.floor)
+            out = Writer(_Kind.ACKNOWLEDGED).values(record.name, record.floor)
             out.bitmaps(record.chunks)
         case CursorReset():
             out = _write_number(_Kind.CURSOR_RESET, record.name, record.floor)
         case FilterSet():
             out = Writer(_Kind.FILTER_SET).values(record.name, record.tags, record.expression)
+        case PropertiesSet():
+            texts = chain.from_iterable(record.properties)
+            out = Writer(_Kind.PROPERTIES_SET).values(record.name, len(record.properties), *texts)
         case OptionsSet():
             out = _write_options(record)
         case Redelivered():
@@ -746,6 +757,9 @@ _READERS: dict[int, Callable[[Reader], _Record]] = {
         tuple(_read_source(data, details=True) for _ in range(data.number()))
     ),
     _Kind.FILTER_SET: lambda data: FilterSet(data.text(), data.text(), data.text()),
+    _Kind.PROPERTIES_SET: lambda data: PropertiesSet(
+        data.text(), tuple((data.text(), data.text()) for _ in range(data.number()))
+    ),
     _Kind.OPTIONS_SET: lambda data: OptionsSet(
         data.text(), data.number(), data.number(), data.text()
     ),

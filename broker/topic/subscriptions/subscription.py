@@ -52,6 +52,7 @@ from broker.topic.state.state_records import (
     ForwardPlanned,
     InputsAborted,
     OptionsSet,
+    PropertiesSet,
     Redelivered,
     SeeksCounted,
     StateRecord,
@@ -685,6 +686,7 @@ class Subscription:
             | Redelivered
             | FilterSet
             | OptionsSet
+            | PropertiesSet
             | ForwardPlanned
             | Suspected
             | InputsAborted
@@ -714,7 +716,7 @@ class Subscription:
                 self.forward_plans[record.target] = record
             case FilterSet():
                 self.filter.restore(record)
-            case OptionsSet():
+            case OptionsSet() | PropertiesSet():
                 self.options.restore(record)
             case ConsumersCounted():
                 self.expected.restore(record)

@@ -1,9 +1,9 @@
-"""A subscription's options for failed messages, which are stored with its cursor."""
+"""A subscription's properties and its options for failed messages, stored with its cursor."""
 
 from __future__ import annotations
 
 from broker.api.requests import HoldFailedKeys, SubscriptionKind
-from broker.topic.state.state_records import OptionsSet, StateRecord
+from broker.topic.state.state_records import OptionsSet, PropertiesSet, StateRecord
 from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.topic import TopicName
@@ -40,6 +40,7 @@ class SubscriptionOptions:
         self.dead_letter_topic = ""
         self.roles: tuple[str, ...] = ()
         """The roles of the client that chose the dead-letter topic, which publish to it."""
+        self.properties: tuple[tuple[str, str], ...] = ()
 
     def _record(self) -> OptionsSet:
         return OptionsSet(
@@ -50,14 +51,20 @@ class SubscriptionOptions:
             self.roles,
         )
 
-    def restore(self, record: OptionsSet) -> None:
+    def restore(self, record: OptionsSet | PropertiesSet) -> None:
+        if isinstance(record, PropertiesSet):
+            self.properties = record.properties
+            return
         self.hold = HoldFailedKeys(record.hold_failed_keys)
         self.max_deliveries = record.max_deliveries
         self.dead_letter_topic = record.dead_letter_topic
         self.roles = record.roles
 
     def snapshot(self) -> list[StateRecord]:
-        """Return the options' state record, or [] if all options have their defaults."""
+        """Return the state records of what differs from the defaults."""
         record = self._record()
         is_default = record == OptionsSet(self._subscription.name, HoldFailedKeys.DEFAULT, 0, "")
-        return [] if is_default else [record]
+        records: list[StateRecord] = [] if is_default else [record]
+        if self.properties:
+            records.append(PropertiesSet(self._subscription.name, self.properties))
+        return records

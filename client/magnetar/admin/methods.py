@@ -74,6 +74,9 @@ METHODS: Final[Mapping[str, Method]] = {
     "CreateNamespace": Method("namespaces.create", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "ListNamespaces": Method("namespaces.list", Effect.READ, Audit.NO, Lists.SHORT),
     "GetNamespace": Method("namespaces.get", Effect.READ, Audit.NO, Lists.SHORT),
+    "SetNamespaceProperties": Method(
+        "namespaces.update", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT
+    ),
     "DeleteNamespace": Method("namespaces.delete", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "GrantPermission": Method("permissions.set", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "RevokePermission": Method("permissions.set", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
@@ -126,6 +129,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "TerminateTopic": Method("topics.terminate", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "TruncateTopic": Method("topics.truncate", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "UnloadTopic": Method("topics.unload", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "SetTopicProperties": Method("policies.set", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "DeleteTopic": Method("topics.delete", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "GetTopicPlacement": Method("topics.stats", Effect.READ, Audit.NO, Lists.SHORT),
     "WhySpace": Method("topics.stats", Effect.READ, Audit.NO, Lists.SHORT),
@@ -137,7 +141,12 @@ METHODS: Final[Mapping[str, Method]] = {
     "SubscribePattern": Method("subscriptions.create", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "Unsubscribe": Method("subscriptions.delete", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "SeekSubscription": Method("subscriptions.seek", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "SeekSubscriptionAfter": Method("subscriptions.seek", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "SkipMessages": Method("subscriptions.skip", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "GetSubscriptionProperties": Method("subscriptions.stats", Effect.READ, Audit.NO, Lists.SHORT),
+    "ReplaceSubscriptionProperties": Method(
+        "subscriptions.create", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT
+    ),
     "ReplicateSubscription": Method(
         "subscriptions.replicate", Effect.CHANGE, Audit.YES, Lists.SHORT
     ),

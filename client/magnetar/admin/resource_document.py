@@ -101,11 +101,12 @@ _ACL_KEYS: Final = ("principal", "operation", "resource_type", "name")
 _TOPIC: Final = {
     "create": _Scalar.FLAG,
     "partitions": _Scalar.COUNT,
-    "properties": _Named(_TEXT),
+    "properties": _SETTINGS,
     "policies": _SETTINGS,
     "subscriptions": _TEXTS,
 }
 _NAMESPACE: Final = {
+    "properties": _SETTINGS,
     "policies": _SETTINGS,
     "grants": _Listed(
         {"role": _TEXT, "actions": _TEXTS, "topic": _TEXT, "subscription_prefix": _TEXT},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from magnetar.admin.backlog_values import BacklogList
 from magnetar.admin.codec import id_message, id_of, page_message, read, where_message
@@ -154,6 +154,24 @@ class Subscriptions:
         )
         await invoke(self._transport, "SeekSubscription", request, pb.DoneReply)
 
+    async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
+        """Move a subscription to the message that follows one, even if that is not published yet.
+
+        Args:
+            topic: The name of the topic or partition.
+            subscription: The subscription's name.
+            message_id: The last message not to deliver.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription does not exist.
+            InvalidArgument: The message belongs to another topic or partition.
+        """
+        request = pb.SeekSubscriptionRequest(
+            topic=full(topic), subscription=subscription, where=where_message(message_id)
+        )
+        await invoke(self._transport, "SeekSubscriptionAfter", request, pb.DoneReply)
+
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         """Acknowledge the next messages of the backlog without consuming them.
 
@@ -177,6 +195,45 @@ class Subscriptions:
             member=member,
         )
         return (await invoke(self._transport, "SkipMessages", request, pb.CountReply)).count
+
+    async def properties(self, topic: str, subscription: str) -> dict[str, str]:
+        """Return the properties of a subscription.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+
+        Returns:
+            The key-value pairs stored with the subscription.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription does not exist.
+        """
+        request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
+        reply = await invoke(
+            self._transport, "GetSubscriptionProperties", request, pb.PropertiesReply
+        )
+        return dict(reply.properties)
+
+    async def replace_properties(
+        self, topic: str, subscription: str, properties: Mapping[str, str]
+    ) -> None:
+        """Replace all properties of a subscription.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            properties: The key-value pairs to store, up to 4 KiB in total.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription does not exist.
+        """
+        request = pb.SubscriptionPropertiesRequest(
+            topic=full(topic), subscription=subscription, properties=properties
+        )
+        await invoke(self._transport, "ReplaceSubscriptionProperties", request, pb.DoneReply)
 
     async def replicate(self, topic: str, subscription: str) -> None:
         """Start replicating a subscription's acknowledgements to the topic's other clusters.

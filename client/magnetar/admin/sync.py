@@ -104,6 +104,7 @@ class Namespaces(_Blocking[AsyncNamespaces]):
     create = _blocking(AsyncNamespaces.create)
     list = _blocking(AsyncNamespaces.list)
     get = _blocking(AsyncNamespaces.get)
+    set_properties = _blocking(AsyncNamespaces.set_properties)
     delete = _blocking(AsyncNamespaces.delete)
 
 
@@ -198,6 +199,7 @@ class Topics(_Blocking[AsyncTopics]):
     terminate = _blocking(AsyncTopics.terminate)
     truncate = _blocking(AsyncTopics.truncate)
     unload = _blocking(AsyncTopics.unload)
+    set_properties = _blocking(AsyncTopics.set_properties)
     delete = _blocking(AsyncTopics.delete)
     why_space = _blocking(AsyncTopics.why_space)
     placement = _blocking(AsyncTopics.placement)
@@ -212,7 +214,10 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
     stats = _blocking(AsyncSubscriptions.stats)
     delete = _blocking(AsyncSubscriptions.delete)
     seek = _blocking(AsyncSubscriptions.seek)
+    seek_after = _blocking(AsyncSubscriptions.seek_after)
     skip = _blocking(AsyncSubscriptions.skip)
+    properties = _blocking(AsyncSubscriptions.properties)
+    replace_properties = _blocking(AsyncSubscriptions.replace_properties)
     replicate = _blocking(AsyncSubscriptions.replicate)
     clear_backlog = _blocking(AsyncSubscriptions.clear_backlog)
     expire = _blocking(AsyncSubscriptions.expire)

@@ -215,6 +215,24 @@ class Namespaces:
         reply = await invoke(self._transport, "GetNamespace", request, pb.NamespaceReply)
         return read(NamespaceInfo, reply.namespace)
 
+    async def set_properties(self, namespace: str, changes: Mapping[str, str | None]) -> None:
+        """Change the named properties of a namespace, and keep the others.
+
+        Args:
+            namespace: The namespace, as `tenant/namespace`.
+            changes: The new values by key. `None` removes a property.
+
+        Raises:
+            ResourceNotFound: The namespace does not exist.
+            InvalidArgument: The properties would exceed 16 KiB in total.
+        """
+        request = pb.SetNamespacePropertiesRequest(
+            namespace=namespace,
+            properties={key: value for key, value in changes.items() if value is not None},
+            removed=[key for key, value in changes.items() if value is None],
+        )
+        await invoke(self._transport, "SetNamespaceProperties", request, pb.DoneReply)
+
     async def delete(self, namespace: str) -> None:
         """Delete a namespace, which must have no topics.
 

@@ -288,6 +288,24 @@ class Topics:
         )
         await invoke(self._transport, "OffloadTopic", request, pb.DoneReply)
 
+    async def set_properties(self, topic: str, changes: Mapping[str, str | None]) -> None:
+        """Change the named properties of a topic, and keep the others.
+
+        Args:
+            topic: The topic's name.
+            changes: The new values by key. `None` removes a property.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The properties would exceed 64 KiB in total.
+        """
+        request = pb.SetTopicPropertiesRequest(
+            topic=full(topic),
+            properties={key: value for key, value in changes.items() if value is not None},
+            removed=[key for key, value in changes.items() if value is None],
+        )
+        await invoke(self._transport, "SetTopicProperties", request, pb.DoneReply)
+
     async def unload(self, topic: str) -> None:
         """Close a topic on the broker that serves it.
 

@@ -119,6 +119,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.GetNamespaceRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.NamespaceReply.FromString,
                 _registered_method=True)
+        self.SetNamespaceProperties = channel.unary_unary(
+                '/magnetar.v1.Admin/SetNamespaceProperties',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetNamespacePropertiesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.DeleteNamespace = channel.unary_unary(
                 '/magnetar.v1.Admin/DeleteNamespace',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteNamespaceRequest.SerializeToString,
@@ -379,6 +384,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
+        self.SetTopicProperties = channel.unary_unary(
+                '/magnetar.v1.Admin/SetTopicProperties',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetTopicPropertiesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
         self.DeleteTopic = channel.unary_unary(
                 '/magnetar.v1.Admin/DeleteTopic',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteTopicRequest.SerializeToString,
@@ -403,6 +413,16 @@ class AdminStub(object):
                 '/magnetar.v1.Admin/ListSubscriptions',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
+                _registered_method=True)
+        self.GetSubscriptionProperties = channel.unary_unary(
+                '/magnetar.v1.Admin/GetSubscriptionProperties',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PropertiesReply.FromString,
+                _registered_method=True)
+        self.ReplaceSubscriptionProperties = channel.unary_unary(
+                '/magnetar.v1.Admin/ReplaceSubscriptionProperties',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionPropertiesRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
         self.ListBacklogs = channel.unary_unary(
                 '/magnetar.v1.Admin/ListBacklogs',
@@ -431,6 +451,11 @@ class AdminStub(object):
                 _registered_method=True)
         self.SeekSubscription = channel.unary_unary(
                 '/magnetar.v1.Admin/SeekSubscription',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+                _registered_method=True)
+        self.SeekSubscriptionAfter = channel.unary_unary(
+                '/magnetar.v1.Admin/SeekSubscriptionAfter',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
                 _registered_method=True)
@@ -1020,6 +1045,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetNamespaceProperties(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DeleteNamespace(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1347,6 +1378,12 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetTopicProperties(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def DeleteTopic(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -1374,6 +1411,18 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ListSubscriptions(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetSubscriptionProperties(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReplaceSubscriptionProperties(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1415,6 +1464,13 @@ class AdminServicer(object):
 
     def SeekSubscription(self, request, context):
         """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SeekSubscriptionAfter(self, request, context):
+        """Seeks to the message after the one that `where` names. It takes no `member`.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -2129,6 +2185,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.GetNamespaceRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.NamespaceReply.SerializeToString,
             ),
+            'SetNamespaceProperties': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetNamespaceProperties,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetNamespacePropertiesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
             'DeleteNamespace': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteNamespace,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteNamespaceRequest.FromString,
@@ -2389,6 +2450,11 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
+            'SetTopicProperties': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTopicProperties,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetTopicPropertiesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
             'DeleteTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.DeleteTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.DeleteTopicRequest.FromString,
@@ -2413,6 +2479,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListSubscriptions,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.NamesReply.SerializeToString,
+            ),
+            'GetSubscriptionProperties': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetSubscriptionProperties,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PropertiesReply.SerializeToString,
+            ),
+            'ReplaceSubscriptionProperties': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReplaceSubscriptionProperties,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SubscriptionPropertiesRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
             'ListBacklogs': grpc.unary_unary_rpc_method_handler(
                     servicer.ListBacklogs,
@@ -2441,6 +2517,11 @@ def add_AdminServicer_to_server(servicer, server):
             ),
             'SeekSubscription': grpc.unary_unary_rpc_method_handler(
                     servicer.SeekSubscription,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
+            ),
+            'SeekSubscriptionAfter': grpc.unary_unary_rpc_method_handler(
+                    servicer.SeekSubscriptionAfter,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.DoneReply.SerializeToString,
             ),
@@ -3379,6 +3460,33 @@ class Admin(object):
             '/magnetar.v1.Admin/GetNamespace',
             magnetar_dot_wire_dot_admin__pb2.GetNamespaceRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.NamespaceReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetNamespaceProperties(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetNamespaceProperties',
+            magnetar_dot_wire_dot_admin__pb2.SetNamespacePropertiesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -4794,6 +4902,33 @@ class Admin(object):
             _registered_method=True)
 
     @staticmethod
+    def SetTopicProperties(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetTopicProperties',
+            magnetar_dot_wire_dot_admin__pb2.SetTopicPropertiesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def DeleteTopic(request,
             target,
             options=(),
@@ -4918,6 +5053,60 @@ class Admin(object):
             '/magnetar.v1.Admin/ListSubscriptions',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.NamesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetSubscriptionProperties(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetSubscriptionProperties',
+            magnetar_dot_wire_dot_admin__pb2.SubscriptionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PropertiesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReplaceSubscriptionProperties(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ReplaceSubscriptionProperties',
+            magnetar_dot_wire_dot_admin__pb2.SubscriptionPropertiesRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,
             channel_credentials,
             insecure,
@@ -5078,6 +5267,33 @@ class Admin(object):
             request,
             target,
             '/magnetar.v1.Admin/SeekSubscription',
+            magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SeekSubscriptionAfter(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SeekSubscriptionAfter',
             magnetar_dot_wire_dot_admin__pb2.SeekSubscriptionRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.DoneReply.FromString,
             options,

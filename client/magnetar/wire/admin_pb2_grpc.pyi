@@ -56,6 +56,7 @@ class AdminStub:
     CreateNamespace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateNamespaceRequest, _admin_pb2.NamespaceReply]
     ListNamespaces: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListNamespacesRequest, _admin_pb2.NamesReply]
     GetNamespace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetNamespaceRequest, _admin_pb2.NamespaceReply]
+    SetNamespaceProperties: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetNamespacePropertiesRequest, _admin_pb2.DoneReply]
     DeleteNamespace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteNamespaceRequest, _admin_pb2.DoneReply]
     GrantPermission: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GrantPermissionRequest, _admin_pb2.PermissionsReply]
     """This call and the next two return all grants of the tenant or namespace."""
@@ -123,6 +124,7 @@ class AdminStub:
     """Deletes all current messages, consumed or not, and returns their number."""
     UnloadTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]
     """Closes the topic on its owner. Clients reconnect, possibly to another broker."""
+    SetTopicProperties: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetTopicPropertiesRequest, _admin_pb2.DoneReply]
     DeleteTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DoneReply]
     WhySpace: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.WhySpaceReply]
     """Returns a topic's ledgers, and the reasons why each is not yet deleted."""
@@ -130,6 +132,8 @@ class AdminStub:
     """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]
     ListSubscriptions: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]
+    GetSubscriptionProperties: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.PropertiesReply]
+    ReplaceSubscriptionProperties: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionPropertiesRequest, _admin_pb2.DoneReply]
     ListBacklogs: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListBacklogsRequest, _admin_pb2.BacklogsReply]
     """Lists the subscriptions that have a backlog, without loading topics."""
     SubscriptionStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]
@@ -141,6 +145,8 @@ class AdminStub:
     topic unless other consumers use it.
     """
     SeekSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]
+    SeekSubscriptionAfter: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]
+    """Seeks to the message after the one that `where` names. It takes no `member`."""
     SkipMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]
     """Acknowledges the next messages without consuming them, and returns their number."""
     ReplicateSubscription: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.DoneReply]
@@ -314,6 +320,7 @@ class AdminAsyncStub(AdminStub):
     CreateNamespace: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateNamespaceRequest, _admin_pb2.NamespaceReply]  # type: ignore[assignment]
     ListNamespaces: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListNamespacesRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetNamespace: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetNamespaceRequest, _admin_pb2.NamespaceReply]  # type: ignore[assignment]
+    SetNamespaceProperties: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetNamespacePropertiesRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     DeleteNamespace: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteNamespaceRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     GrantPermission: _aio.UnaryUnaryMultiCallable[_admin_pb2.GrantPermissionRequest, _admin_pb2.PermissionsReply]  # type: ignore[assignment]
     """This call and the next two return all grants of the tenant or namespace."""
@@ -381,6 +388,7 @@ class AdminAsyncStub(AdminStub):
     """Deletes all current messages, consumed or not, and returns their number."""
     UnloadTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Closes the topic on its owner. Clients reconnect, possibly to another broker."""
+    SetTopicProperties: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetTopicPropertiesRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     DeleteTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     WhySpace: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.WhySpaceReply]  # type: ignore[assignment]
     """Returns a topic's ledgers, and the reasons why each is not yet deleted."""
@@ -388,6 +396,8 @@ class AdminAsyncStub(AdminStub):
     """Returns the ledgers of a topic, with the bookies of each fragment."""
     CreateSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListSubscriptions: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
+    GetSubscriptionProperties: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.PropertiesReply]  # type: ignore[assignment]
+    ReplaceSubscriptionProperties: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionPropertiesRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     ListBacklogs: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListBacklogsRequest, _admin_pb2.BacklogsReply]  # type: ignore[assignment]
     """Lists the subscriptions that have a backlog, without loading topics."""
     SubscriptionStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.SubscriptionStatsReply]  # type: ignore[assignment]
@@ -399,6 +409,8 @@ class AdminAsyncStub(AdminStub):
     topic unless other consumers use it.
     """
     SeekSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    SeekSubscriptionAfter: _aio.UnaryUnaryMultiCallable[_admin_pb2.SeekSubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
+    """Seeks to the message after the one that `where` names. It takes no `member`."""
     SkipMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.SkipMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """Acknowledges the next messages without consuming them, and returns their number."""
     ReplicateSubscription: _aio.UnaryUnaryMultiCallable[_admin_pb2.SubscriptionRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
@@ -671,6 +683,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.GetNamespaceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.NamespaceReply, _abc.Awaitable[_admin_pb2.NamespaceReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetNamespaceProperties(
+        self,
+        request: _admin_pb2.SetNamespacePropertiesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def DeleteNamespace(
@@ -1052,6 +1071,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         """Closes the topic on its owner. Clients reconnect, possibly to another broker."""
 
     @_abc_1.abstractmethod
+    def SetTopicProperties(
+        self,
+        request: _admin_pb2.SetTopicPropertiesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
     def DeleteTopic(
         self,
         request: _admin_pb2.DeleteTopicRequest,
@@ -1087,6 +1113,20 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.TopicRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.NamesReply, _abc.Awaitable[_admin_pb2.NamesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def GetSubscriptionProperties(
+        self,
+        request: _admin_pb2.SubscriptionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PropertiesReply, _abc.Awaitable[_admin_pb2.PropertiesReply]]: ...
+
+    @_abc_1.abstractmethod
+    def ReplaceSubscriptionProperties(
+        self,
+        request: _admin_pb2.SubscriptionPropertiesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
 
     @_abc_1.abstractmethod
     def ListBacklogs(
@@ -1134,6 +1174,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         request: _admin_pb2.SeekSubscriptionRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SeekSubscriptionAfter(
+        self,
+        request: _admin_pb2.SeekSubscriptionRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.DoneReply, _abc.Awaitable[_admin_pb2.DoneReply]]:
+        """Seeks to the message after the one that `where` names. It takes no `member`."""
 
     @_abc_1.abstractmethod
     def SkipMessages(

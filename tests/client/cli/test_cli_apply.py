@@ -50,6 +50,8 @@ tenants:
       zoe: {}
     namespaces:
       sales:
+        properties:
+          region: eu
         policies:
           anti_affinity_group: '007'
           auto_create_topics: false
@@ -213,7 +215,6 @@ tenants:
         topics:
           plain:
             partitions: 2  # not partitioned
-            properties: {a: b}  # cannot change
             subscription: [a]  # did you mean
             subscriptions: [a, b]  # max_subscriptions_per_topic
             policies: {auto_create_topics: true}  # for a namespace
@@ -438,3 +439,14 @@ async def test_the_examples_of_the_guide_and_the_help_apply(site: Site) -> None:
     for file in (guide.split("```")[1].removeprefix("yaml"), apply.__doc__.partition("\b")[2]):
         assert (await site.apply(file))["changes"]
         assert not (await site.apply(file))["changes"]
+
+
+async def test_properties_are_changed_and_removed(site: Site) -> None:
+    def file(properties: str) -> str:
+        return sales(f"properties: {properties}, topics: {{t: {{properties: {properties}}}}}")
+
+    await site.apply(file("{team: old, gone: x, kept: x}"))
+    await site.apply(file("{team: new, gone: null}"))
+
+    exported = await site.export()
+    assert [exported.count(text) for text in ("team: new", "gone", "kept: x")] == [2, 0, 2]

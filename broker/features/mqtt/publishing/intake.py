@@ -12,6 +12,7 @@ from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.messages import encode_messages, size_of
 from broker.features.mqtt.state.records import PRODUCER_PREFIX
 from broker.topic.on_done import OnDone
+from broker.topic.publishing.message_policies import unencrypted_error
 from broker.topic.publishing.own_producer import OwnProducer, take_batch
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError, NotOwner
@@ -62,6 +63,8 @@ class Intake:
 
     def add_producer(self, connection: object) -> MagnetarError | None:
         """Count a connection as a producer of the topic, or return why it cannot be one."""
+        if self._host.policies.encryption_required:
+            return unencrypted_error(self._host.name)
         return self._host.publishing.add_client(connection)
 
     def remove_producer(self, connection: object) -> None:
@@ -125,6 +128,7 @@ class Intake:
             name = f"{PRODUCER_PREFIX}{self._context.random.getrandbits(64):x}"
             producer = self._producer = await OwnProducer.open(self._host.publishing, name)
             producer.session.protocol = MQTT
+            producer.session.is_exempt = True  # clients are refused at PUBLISH and CONNECT
         session = producer.session
         session.next_bytes = size_bytes
         while session.congested and not session.closed:

@@ -18,7 +18,13 @@ from broker.features.queues.routing.message import Message, encode_messages
 from broker.features.queues.routing.values import Queue
 from broker.topic.publishing.own_producer import take_batch
 from magnetar.abridge import quoted
-from magnetar.errors import BacklogQuotaExceeded, MagnetarError, MessageTooLarge, ProducerBusy
+from magnetar.errors import (
+    BacklogQuotaExceeded,
+    InvalidArgument,
+    MagnetarError,
+    MessageTooLarge,
+    ProducerBusy,
+)
 
 MAX_BATCH_BYTES: Final = 128 << 10
 
@@ -186,7 +192,9 @@ class Appender:
             else:
                 self._counted.add(new)
                 new.counted_by[self] = None
-        if isinstance(response, MessageTooLarge) and len(taken) > 1:  # the limit was lowered
+        # Halve a batch that exceeds a lowered size limit, or in which a delay may be too long.
+        of_one_message = InvalidArgument if self._queue.holds_delayed else MessageTooLarge
+        if isinstance(response, (MessageTooLarge, of_one_message)) and len(taken) > 1:
             self._topic_max_bytes = sum(one.size_bytes for one in taken) // 2
             self._waiting.extendleft(reversed(taken))
             taken = []

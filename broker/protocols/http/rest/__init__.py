@@ -17,6 +17,7 @@ Modules, in reading order:
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
 - `offloading`: the routes that offload a topic, and the check of a store that a policy names
+- `constant_policies`: the routes of policies that have only one value here
 - `backups`: the routes that start, show and cancel backups
 - `groups`: the routes of Kafka's groups
 - `open_transactions`: the routes that list and abort the transactions of all protocols

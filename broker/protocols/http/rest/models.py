@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
 from pydantic import (
@@ -21,6 +22,10 @@ from broker.protocols.http.rest.fields import ANY_VALUE, Defaults, Intent, check
 
 INT64_MAX: Final = 2**63 - 1
 BOUNDARIES: Final = ["0x00000000", "0xffffffff"]
+ALL_SUBSCRIPTION_TYPES: Final = tuple(
+    map(list, permutations(("Exclusive", "Shared", "Failover", "Key_Shared")))
+)
+"""Pulsar's subscription types, in each order in which a client can send that set."""
 
 
 def _not_boolean(value: object) -> object:
@@ -250,6 +255,20 @@ class OffloadPolicies(Model):
     file_system_uri: str | None = Field(default=None, alias="fileSystemURI")
 
 
+class AutoSubscriptionCreation(Model):
+    """Whether consumers create their subscriptions."""
+
+    allow_auto_subscription_creation: bool
+
+
+class DelayedDelivery(Model):
+    """Whether messages can be delayed, and for how long. A maximum of 0 means no limit."""
+
+    active: bool
+    tick_time: Count = 1_000
+    max_delivery_delay_in_millis: Limit = 0
+
+
 class NamespacePolicies(Checked):
     """The policies of a namespace, with Pulsar's field names. Unset policies are omitted."""
 
@@ -259,16 +278,11 @@ class NamespacePolicies(Checked):
             (
                 "allowed_clusters",
                 "antiAffinityGroup",
-                "autoSubscriptionCreationOverride",
                 "clusterDispatchRate",
-                "deduplicationSnapshotIntervalSeconds",
-                "delayed_delivery_policies",
                 "entryFilters",
                 "inactive_topic_policies",
-                "properties",
                 "replicatorDispatchRate",
                 "resource_group_name",
-                "subscription_types_enabled",
             ),
             (),
         ),
@@ -276,7 +290,6 @@ class NamespacePolicies(Checked):
             (
                 "deleted",
                 "dispatcherPauseOnAckStatePersistentEnabled",
-                "encryption_required",
                 "migrated",
                 "subscription_expiration_time_minutes",
             ),
@@ -290,6 +303,8 @@ class NamespacePolicies(Checked):
             ANY_VALUE,
         ),
         "subscription_auth_mode": ("None",),
+        "subscription_types_enabled": ALL_SUBSCRIPTION_TYPES,
+        "deduplicationSnapshotIntervalSeconds": (0,),
     }
 
     replication_clusters: ListOf[str] | None = None
@@ -318,6 +333,12 @@ class NamespacePolicies(Checked):
     schema_compatibility_strategy: SchemaStrategy | None = None
     is_allow_auto_update_schema: bool | None = None
     schema_validation_enforced: bool | None = None
+    auto_subscription_creation: AutoSubscriptionCreation | None = Field(
+        default=None, alias="autoSubscriptionCreationOverride"
+    )
+    delayed_delivery_policies: DelayedDelivery | None = None
+    encryption_required: bool | None = None
+    properties: MapOf[str, str] | None = None
     # By the name of the cluster:
     publish_rate: MapOf[str, PublishRate] | None = Field(
         default=None, alias="publishMaxMessageRate"
@@ -360,11 +381,14 @@ class Position(Model):
     batch_index: int = Field(-1, ge=-1, le=2**31 - 1)
 
 
-class ResetPosition(Position):
-    """The position to reset a cursor to.
+class NewSubscription(Position):
+    """The start and the properties of a new subscription."""
 
-    Pulsar's `excluded` flag, which starts at the following message, is not supported.
-    """
+    properties: MapOf[str, str] | None = None
+
+
+class ResetPosition(Position):
+    """The position to reset a cursor to. With `excluded`, it starts at the following message."""
 
     excluded: bool = False
 

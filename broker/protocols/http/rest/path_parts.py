@@ -37,6 +37,8 @@ PARTS: Final[dict[str, Part]] = {
     "exchange": Part(str, "Name of an exchange"),
     "queue": Part(str, "Name of a queue"),
     "group": Part(str, "Name of a Kafka consumer group or share group"),
+    "key": Part(str, "Key of a property"),
+    "value": Part(str, "Value of a property"),
     "role": Part(str, "Name of a role"),
     "queuePolicy": Part(str, "Name of a policy of queues and exchanges"),
     "user": Part(str, "Name of a stored user, without its tenant"),

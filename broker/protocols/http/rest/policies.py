@@ -122,17 +122,21 @@ def _add_get(policy: PulsarPolicy, name: str, scope: str) -> None:
 def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
     prefix = SCOPES[scope]
     is_in_query = policy is TTL and prefix == TOPIC
+    body = policy.body | None if policy.null_removes else policy.body
 
     @ROUTES.add(
         "PUT" if policy is COMPACTION_THRESHOLD and prefix == NAMESPACE else policy.method,
         f"{prefix}/{name}",
         "policies.set",
         summary=f"Set {name} of {scope}",
-        body=None if is_in_query else policy.body,
+        body=None if is_in_query else body,
         query=Ttl if is_in_query else None,
         bad_value=policy.bad_value,
     )
     async def set_policy(call: Call) -> None:
+        if policy.null_removes and call.body is None:
+            await _change(call, dict.fromkeys(policy.settings))
+            return
         if policy is OFFLOAD_POLICIES:
             check_store(call, call.body)
         await _change(call, policy.write(call.query.message_ttl if is_in_query else call.body))

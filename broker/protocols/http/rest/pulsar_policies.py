@@ -12,8 +12,10 @@ from http import HTTPStatus
 from typing import Any, Final, Literal
 
 from broker.protocols.http.rest.models import (
+    AutoSubscriptionCreation,
     AutoTopicCreation,
     Count,
+    DelayedDelivery,
     DispatchRate,
     Int64,
     Limit,
@@ -30,7 +32,7 @@ from broker.protocols.http.rest.models import (
 from broker.protocols.http.rest.quotas import PolicyValues, check_eviction, quota_changes, quotas_of
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
-from tenants.policies import MIB, PolicyValue
+from tenants.policies import MIB, PolicyValue, SchemaCompatibility
 
 Changes = dict[str, object]
 
@@ -54,6 +56,8 @@ class PulsarPolicy:
     unset: object = None
     """The value that the policy's GET route returns while the policy is not set."""
     method: Literal["POST", "PUT"] = "POST"
+    null_removes: bool = False
+    """Whether a request without a body removes the policy."""
 
     def of(self, found: PolicyValues) -> object:
         """Return the policy in Pulsar's format, or None if it is not set."""
@@ -332,6 +336,37 @@ OF_NAMESPACE: Final = {
         write=_auto_creation_changes,
         bad_value=HTTPStatus.BAD_REQUEST,
     ),
+    "auto_subscription_creation": PulsarPolicy(
+        path="autoSubscriptionCreation",
+        topic_path="autoSubscriptionCreation",
+        body=AutoSubscriptionCreation,
+        settings=("auto_create_subscriptions",),
+        read=lambda found: AutoSubscriptionCreation(
+            allow_auto_subscription_creation=bool(found["auto_create_subscriptions"])
+        ),
+        write=lambda wanted: {"auto_create_subscriptions": wanted.allow_auto_subscription_creation},
+        null_removes=True,
+    ),
+    "delayed_delivery_policies": PulsarPolicy(
+        path="delayedDelivery",
+        topic_path="delayedDelivery",
+        body=DelayedDelivery,
+        settings=("delayed_delivery", "delayed_delivery_tick_ms", "max_delivery_delay_ms"),
+        read=lambda found: DelayedDelivery(
+            active=bool(found.get("delayed_delivery", True)),
+            tick_time=int(found.get("delayed_delivery_tick_ms", 1_000)),
+            max_delivery_delay_in_millis=max(int(found.get("max_delivery_delay_ms", 0)), 0),
+        ),
+        write=lambda wanted: {
+            "delayed_delivery": wanted.active,
+            "delayed_delivery_tick_ms": wanted.tick_time,
+            "max_delivery_delay_ms": wanted.max_delivery_delay_in_millis,
+        },
+        null_removes=True,
+    ),
+    "encryption_required": replace(
+        _plain("encryptionRequired", "", "encryption_required", bool), topic_path=None, unset=False
+    ),
     "schema_compatibility_strategy": PulsarPolicy(
         path="schemaCompatibilityStrategy",
         topic_path="schemaCompatibilityStrategy",
@@ -377,7 +412,28 @@ MAX_MESSAGE_SIZE: Final = replace(
     _plain(None, "maxMessageSize", "max_message_size_bytes", Count),
     write=lambda size: {"max_message_size_bytes": size or None},
 )  # 0 is Pulsar's "not set"
-PULSAR_POLICIES: Final = (REPLICATION, *OF_NAMESPACE.values(), MAX_MESSAGE_SIZE)
+_OLD_STRATEGIES: Final = {
+    strategy.title().replace("_", "").replace("AlwaysIncompatible", "AutoUpdateDisabled"): strategy
+    for strategy in SchemaCompatibility
+}
+_AUTO_UPDATE_STRATEGY: Final = PulsarPolicy(
+    path="schemaAutoUpdateCompatibilityStrategy",
+    topic_path=None,
+    body=str,
+    settings=("schema_compatibility",),
+    read=lambda found: next(
+        name for name, value in _OLD_STRATEGIES.items() if value == found["schema_compatibility"]
+    ),
+    write=lambda name: {"schema_compatibility": _OLD_STRATEGIES.get(name, name)},
+    method="PUT",
+)
+"""The deprecated spelling of `schemaCompatibilityStrategy`."""
+PULSAR_POLICIES: Final = (
+    REPLICATION,
+    *OF_NAMESPACE.values(),
+    MAX_MESSAGE_SIZE,
+    _AUTO_UPDATE_STRATEGY,
+)
 
 
 def namespace_policies(found: PolicyValues, cluster: str) -> NamespacePolicies:
@@ -401,6 +457,8 @@ def changes_of(
             value = (value or {}).get(cluster)
         # Pulsar's clients send these defaults even if the user has set nothing.
         if field.startswith("offload_threshold") and value == 0 and not has_store:
+            continue
+        if field == "encryption_required" and not value:
             continue
         if value is not None and not ("schema" in field and value == policy.unset):
             changes |= {

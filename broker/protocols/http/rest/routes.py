@@ -11,6 +11,7 @@ from broker.protocols.http.rest import (
     backups,
     clusters,
     connections,
+    constant_policies,
     dead_letters,
     devices,
     exchanges,
@@ -50,7 +51,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Permissions": (*permissions.ROUTES, *acls.ROUTES, *access.ROUTES),
     "Users": tuple(users.ROUTES),
     "Connections": tuple(connections.ROUTES),
-    "Policies": (*policies.ROUTES, *fixed_policies.ROUTES),
+    "Policies": (*policies.ROUTES, *constant_policies.ROUTES, *fixed_policies.ROUTES),
     "Brokers and bookies": tuple(processes.ROUTES),
     "Backups": tuple(backups.ROUTES),
 }

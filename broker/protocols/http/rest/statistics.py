@@ -134,6 +134,7 @@ class Cursor(Model):
 
     messages_backlog: int
     messages_unacknowledged: int
+    mark_delete_position: str | None = None
 
 
 class Internal(Model):

@@ -8,7 +8,14 @@ from typing import Final
 from aiohttp import web
 
 from broker.protocols.http.rest.messages import message_response, place_of
-from broker.protocols.http.rest.models import Force, Model, Page, Position, ResetPosition
+from broker.protocols.http.rest.models import (
+    Force,
+    MapOf,
+    Model,
+    NewSubscription,
+    Page,
+    ResetPosition,
+)
 from broker.protocols.http.rest.paging import Listed, ScopedQuery, page_of
 from broker.protocols.http.rest.route import BYTES, Call, RouteTable
 from broker.service.administration.interface import SubscriptionOperations
@@ -16,6 +23,8 @@ from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from magnetar.admin.backlog_values import BacklogList
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
+from magnetar.message_id import MessageId
+from tenants.properties import changed_properties, check_changeable
 
 ROUTES: Final = RouteTable()
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
@@ -38,11 +47,18 @@ async def _list(call: Call) -> Listed:
     return page_of(await _of(call).list(call.topic), call.query)
 
 
-@ROUTES.add("PUT", SUBSCRIPTION, "subscriptions.create", body=Position | None, query=Replicated)
+@ROUTES.add(
+    "PUT", SUBSCRIPTION, "subscriptions.create", body=NewSubscription | None, query=Replicated
+)
 async def _create(call: Call) -> None:
     """Create a subscription; without a body it starts after the last message."""
     name = call.path["subscription"]
+    if properties := call.body and call.body.properties:
+        check_changeable(call.broker.format_level())
+        changed_properties((), properties, "subscription")
     await _of(call).create(call.topic, name, place_of(call.body, call.topic))
+    if properties:
+        await _of(call).replace_properties(call.topic, name, properties)
     if call.query.replicated:
         try:
             await _of(call).replicate(call.topic, name)
@@ -50,6 +66,20 @@ async def _create(call: Call) -> None:
             with suppress(MagnetarError):
                 await _of(call).delete(call.topic, name)
             raise
+
+
+@ROUTES.add("GET", f"{SUBSCRIPTION}/properties", "subscriptions.stats")
+async def _properties(call: Call) -> dict[str, str]:
+    """Get the properties of a subscription."""
+    return await _of(call).properties(call.topic, call.path["subscription"])
+
+
+@ROUTES.add(
+    "PUT", f"{SUBSCRIPTION}/properties", "subscriptions.create", body=MapOf[str, str] | None
+)
+async def _replace_properties(call: Call) -> None:
+    """Replace all properties of a subscription."""
+    await _of(call).replace_properties(call.topic, call.path["subscription"], call.body or {})
 
 
 @ROUTES.add("DELETE", SUBSCRIPTION, "subscriptions.delete", query=Force)
@@ -93,11 +123,12 @@ async def _reset_to_time(call: Call) -> None:
 @ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor", "subscriptions.seek", body=ResetPosition)
 async def _reset_to_message(call: Call) -> None:
     """Reset a subscription to a message."""
-    if isinstance(call.body, ResetPosition) and call.body.excluded:
-        raise NotSupported(
-            "`excluded` is not supported; omit it, and give the position of the next message"
-        )
-    await _of(call).seek(call.topic, call.path["subscription"], place_of(call.body, call.topic))
+    where = place_of(call.body, call.topic)
+    # The entry -1 lies before its ledger, and `where` is then the message after it already.
+    if call.body.excluded and isinstance(where, MessageId) and call.body.entry_id != -1:
+        await _of(call).seek_after(call.topic, call.path["subscription"], where)
+    else:
+        await _of(call).seek(call.topic, call.path["subscription"], where)
 
 
 @ROUTES.add("GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.stats")

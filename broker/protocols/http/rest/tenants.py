@@ -11,6 +11,7 @@ from broker.protocols.http.rest.models import (
     Bundles,
     Force,
     ListOf,
+    MapOf,
     NamespacePolicies,
     Page,
     Tenant,
@@ -24,8 +25,9 @@ from broker.protocols.http.rest.pulsar_policies import (
     changes_of,
     namespace_policies,
 )
-from broker.protocols.http.rest.route import Call, RouteTable
+from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from magnetar.errors import InvalidArgument, NotSupported
+from tenants.properties import changed_properties, check_changeable
 
 ROUTES: Final = RouteTable()
 TENANT: Final = "/admin/v2/tenants/{tenant}"
@@ -110,6 +112,7 @@ async def _namespace(call: Call) -> NamespacePolicies:
         update={
             "replication_clusters": await _replication(call),
             "bundles": Bundles(),
+            "properties": await _properties(call) or None,
             "auth_policies": await grants_of(call),
         }
     )
@@ -128,11 +131,15 @@ async def _create_namespace(call: Call) -> None:
     )
     policies |= _replicating_to(call, wanted.replication_clusters)
     grants = wanted_grants(call.namespace, wanted.auth_policies)
+    if properties := dict(changed_properties((), wanted.properties or {}, "namespace")):
+        check_changeable(call.broker.format_level())
     await call.administration.tenants.create_namespace(
         call.path["tenant"], call.path["namespace"], policies
     )
     if grants:
         await call.administration.permissions.grant_all(call.namespace, grants)
+    if properties:
+        await call.administration.labels.set_properties(call.namespace, properties)
 
 
 @ROUTES.add("DELETE", NAMESPACE, "namespaces.delete", query=Force, in_use=HTTPStatus.CONFLICT)
@@ -183,3 +190,42 @@ async def _bundles(call: Call) -> Bundles:
     """Get the bundles of a namespace; there is always exactly one."""
     await _exists(call)
     return Bundles()
+
+
+@ROUTES.add("GET", f"{NAMESPACE}/properties", "namespaces.get")
+async def _properties(call: Call) -> dict[str, str]:
+    """Get the properties of a namespace."""
+    return await call.administration.labels.properties(call.namespace)
+
+
+@ROUTES.add("PUT", f"{NAMESPACE}/properties", "namespaces.update", body=MapOf[str, str])
+async def _set_properties(call: Call) -> None:
+    """Set properties of a namespace, and keep the others."""
+    await call.administration.labels.set_properties(call.namespace, call.body)
+
+
+@ROUTES.add("DELETE", f"{NAMESPACE}/properties", "namespaces.update")
+async def _clear_properties(call: Call) -> None:
+    """Remove all properties of a namespace."""
+    removals = dict.fromkeys(await _properties(call))
+    await call.administration.labels.set_properties(call.namespace, removals)
+
+
+@ROUTES.add("GET", f"{NAMESPACE}/property/{{key}}", "namespaces.get", media=TEXT)
+async def _property(call: Call) -> str | None:
+    """Get a property of a namespace."""
+    return (await _properties(call)).get(call.path["key"])
+
+
+@ROUTES.add("PUT", f"{NAMESPACE}/property/{{key}}/{{value}}", "namespaces.update")
+async def _set_property(call: Call) -> None:
+    """Set a property of a namespace."""
+    changes = {call.path["key"]: call.path["value"]}
+    await call.administration.labels.set_properties(call.namespace, changes)
+
+
+@ROUTES.add("DELETE", f"{NAMESPACE}/property/{{key}}", "namespaces.update", media=TEXT)
+async def _remove_property(call: Call) -> str | None:
+    """Remove a property of a namespace, and return its value."""
+    key = call.path["key"]
+    return (await call.administration.labels.set_properties(call.namespace, {key: None})).get(key)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
@@ -39,6 +40,7 @@ from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement
 from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
 from magnetar.errors import (
     InvalidArgument,
+    MagnetarError,
     MessageNotFound,
     NotSupported,
     ResourceExists,
@@ -49,6 +51,7 @@ from magnetar.topic import TopicName
 from metadata.batching import in_batches
 
 ROUTES: Final = RouteTable()
+POSITIONS_TIMEOUT_S: Final = 5.0
 NAMESPACE: Final = "/admin/v2/{domain}/{tenant}/{namespace}"
 TOPIC: Final = f"{NAMESPACE}/{{topic}}"
 
@@ -185,6 +188,24 @@ async def _properties(call: Call) -> Mapping[str, str]:
     return (await call.administration.topics.topics.get(call.topic)).properties
 
 
+@ROUTES.add("PUT", f"{TOPIC}/properties", "policies.set", body=MapOf[str, str] | None)
+async def _set_properties(call: Call) -> None:
+    """Set properties of a topic, and keep the others."""
+    await call.administration.topics.topics.set_properties(call.topic, call.body or {})
+
+
+class PropertyKey(Model):
+    """Selects a property."""
+
+    key: str
+
+
+@ROUTES.add("DELETE", f"{TOPIC}/properties", "policies.set", query=PropertyKey)
+async def _remove_property(call: Call) -> None:
+    """Remove a property of a topic."""
+    await call.administration.topics.topics.set_properties(call.topic, {call.query.key: None})
+
+
 @ROUTES.add("POST", f"{TOPIC}/resize", "topics.resize", body=Partitions)
 async def _resize(call: Call) -> None:
     """Add or remove partitions, and keep each key in order."""
@@ -282,7 +303,26 @@ async def _internal_statistics(call: Call) -> Internal:
     ledger_ids = [ledger.ledger_id for ledger in stats.ledgers if call.query.metadata]
     records = in_batches(call.administration.cluster.ledger, ledger_ids)
     metadata = {ledger_id: ledger_metadata(record) async for ledger_id, record in records if record}
-    return internal_statistics(stats, last, metadata)
+    internal = internal_statistics(stats, last, metadata)
+    await _add_mark_delete_positions(call, internal)
+    return internal
+
+
+async def _add_mark_delete_positions(call: Call, internal: Internal) -> None:
+    """Give each cursor the entry before its first unacknowledged message, if that can be read."""
+    subscriptions = call.administration.topics.subscriptions
+    for cursor in internal.cursors.values():
+        if not cursor.messages_backlog:
+            cursor.mark_delete_position = internal.last_confirmed_entry
+    with suppress(TimeoutError):  # the statistics must not wait for failed storage
+        async with asyncio.timeout(POSITIONS_TIMEOUT_S):
+            for name, cursor in internal.cursors.items():
+                with suppress(MagnetarError):
+                    if cursor.messages_backlog and (
+                        found := await subscriptions.peek(call.topic, name)
+                    ):
+                        first = found[0].message_id
+                        cursor.mark_delete_position = f"{first.ledger_id}:{first.entry_id - 1}"
 
 
 @ROUTES.add("GET", f"{TOPIC}/partitioned-internalStats", "topics.stats")

@@ -11,15 +11,12 @@ _OWNER: Final = re.compile(
 """Matches the start of a path, including any tenant, namespace and topic names."""
 
 FEATURES: Final = {
-    r"schemaAutoUpdateCompatibilityStrategy": "this deprecated policy",
     r"functions|sources|sinks|packages|worker": "functions and connectors",
     r"transactions": "statistics of transactions other than transactionMetadata",
     r"brokers/configuration": "changing a broker's settings while it runs",
-    r"properties|property/": "properties of namespaces",
-    r"permissions/[^/]+/|subscriptionAuthMode": "grants on single subscriptions",
+    r"permissions/[^/]+/": "grants on single subscriptions",
     r"subscriptionExpirationTime|inactiveTopicPolicies": "deleting inactive resources",
-    r"autoSubscriptionCreation|delayedDelivery|deduplicationSnapshotInterval|encryptionRequired"
-    r"|persistence/bookieAffinity": "this policy",
+    r"deduplicationSnapshotInterval": "this policy",
 }
 """Feature names, keyed by a pattern for the rest of the path after `_OWNER`."""
 

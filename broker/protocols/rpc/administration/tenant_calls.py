@@ -16,6 +16,7 @@ from magnetar.wire import admin_pb2 as pb
 class TenantCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._tenants = administration.tenants
+        self._labels = administration.labels
         self._limits = administration.tenant_limits
         self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
@@ -71,6 +72,12 @@ class TenantCalls:
     async def GetNamespace(self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply) -> None:
         found = await self._tenants.get_namespace(*split_namespace(request.namespace))
         fill(reply.namespace, found)
+
+    async def SetNamespaceProperties(
+        self, request: pb.SetNamespacePropertiesRequest, _: pb.DoneReply
+    ) -> None:
+        changes = {**dict.fromkeys(request.removed), **request.properties}
+        await self._labels.set_properties(request.namespace, changes)
 
     async def DeleteNamespace(self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply) -> None:
         await self._namespace_deletion.delete(*split_namespace(request.namespace))

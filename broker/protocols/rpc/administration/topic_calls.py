@@ -13,6 +13,7 @@ from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.admin.topics import MAX_INT64
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument
+from magnetar.message_id import MessageId
 from magnetar.wire import admin_pb2 as pb
 from metadata.layouts import Layout
 
@@ -106,6 +107,12 @@ class TopicCalls:
     async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.unload(request.topic)
 
+    async def SetTopicProperties(
+        self, request: pb.SetTopicPropertiesRequest, _: pb.DoneReply
+    ) -> None:
+        changes = {**dict.fromkeys(request.removed), **request.properties}
+        await self._for(request).topics.set_properties(request.topic, changes)
+
     async def DeleteTopic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
         if request.forwarded:
             await self._here.topics.delete(request.topic, request.force)
@@ -182,9 +189,32 @@ class TopicCalls:
             request.topic, request.subscription, where_of(request.where), member=request.member
         )
 
+    async def SeekSubscriptionAfter(
+        self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply
+    ) -> None:
+        where = where_of(request.where)
+        if request.member or not isinstance(where, MessageId):
+            raise InvalidArgument("a seek after a message needs its id, and takes no member")
+        await self._for(request).subscriptions.seek_after(
+            request.topic, request.subscription, where
+        )
+
     async def SkipMessages(self, request: pb.SkipMessagesRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.skip(
             request.topic, request.subscription, request.messages, member=request.member
+        )
+
+    async def GetSubscriptionProperties(
+        self, request: pb.SubscriptionRequest, reply: pb.PropertiesReply
+    ) -> None:
+        subscriptions = self._for(request).subscriptions
+        reply.properties.update(await subscriptions.properties(request.topic, request.subscription))
+
+    async def ReplaceSubscriptionProperties(
+        self, request: pb.SubscriptionPropertiesRequest, _: pb.DoneReply
+    ) -> None:
+        await self._for(request).subscriptions.replace_properties(
+            request.topic, request.subscription, dict(request.properties)
         )
 
     async def ReplicateSubscription(

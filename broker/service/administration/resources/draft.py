@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from broker.access.rules import Resource
 from broker.api.requests import NotPermitted
 from broker.service.administration.resources.services import ResourceServices
+from magnetar.abridge import quoted
 from magnetar.admin.policy_text import format_policy_value
 from magnetar.admin.resource_document import (
     Change,
@@ -21,6 +22,7 @@ from magnetar.admin.resource_document import (
 )
 from magnetar.admin.values import PolicyValue
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported
+from tenants.properties import Owner, PropertyChanges, changed_properties
 
 
 class Draft:
@@ -86,4 +88,21 @@ def differences(
     return ", ".join(
         f"{name} {shown(name, stored.get(name))} -> {shown(name, value)}"
         for name, value in changes.items()
+    )
+
+
+def property_edit(
+    stored: Mapping[str, str], section: Document, owner: Owner
+) -> tuple[PropertyChanges, str]:
+    """Return the properties of a section that differ, and their description."""
+
+    def shown(value: str | None) -> str:
+        return "unset" if value is None else quoted(value)
+
+    wanted = section.get("properties", {})
+    changed_properties(stored.items(), wanted, owner)
+    changes = {key: value for key, value in wanted.items() if value != stored.get(key)}
+    return changes, ", ".join(
+        f"{quoted(key)} {shown(stored.get(key))} -> {shown(value)}"
+        for key, value in changes.items()
     )

@@ -78,6 +78,7 @@ async def _namespace(services: ResourceServices, scope: Resource) -> Document:
     prefix = f"persistent://{tenant}/{scope.namespace}/"
     grants = sorted(record.grants, key=lambda grant: (grant.topic, grant.role))
     return _section(
+        properties=dict(sorted(record.properties)),
         policies=_settings(policies),
         grants=[
             _entry(replace(grant, topic=grant.topic.removeprefix(prefix)))

@@ -6,7 +6,12 @@ from contextlib import suppress
 from dataclasses import asdict
 
 from broker.service.administration.resources.access_plans import plan_permissions, plan_users
-from broker.service.administration.resources.draft import Draft, differences, limit_name
+from broker.service.administration.resources.draft import (
+    Draft,
+    differences,
+    limit_name,
+    property_edit,
+)
 from broker.service.administration.resources.policy_plans import (
     cluster_edit,
     discard_at_new_peers,
@@ -20,7 +25,8 @@ from magnetar.admin.resource_document import Plan, Remark, Stage
 from magnetar.admin.values import TenantInfo, TenantUsage
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.quantity import plain_number
-from metadata.levels import TENANT_LIMITS
+from metadata.levels import STORED_PROPERTIES, TENANT_LIMITS
+from tenants.labels import LabelAdministration
 from tenants.permissions import ADMIN, checked_actions
 from tenants.roles import check_roles
 from tenants.tenant_limits import NO_LIMITS, check_limit
@@ -176,6 +182,7 @@ async def _plan_namespace(draft: Draft) -> None:
         )
     if reason := discard_at_new_peers(draft, inheritance):
         draft.plan.discards.append(Remark((*draft.path, "policies"), f"{scope}: {reason}"))
+    await _plan_properties(draft, exists=inheritance.exists)
     await plan_permissions(draft)
     final = inheritance.states[-1]
     if inheritance.exists and any(state != final for state in inheritance.states):
@@ -183,3 +190,22 @@ async def _plan_namespace(draft: Draft) -> None:
     if (limit := effective(services.defaults, final, {}).max_topics_per_namespace) > 0:
         sizes = await services.broker.catalog.sizes(scope.tenant, scope.namespace)
         draft.plan.room[limit_name("max_topics_per_namespace", scope)] = limit - sum(sizes.values())
+
+
+async def _plan_properties(draft: Draft, *, exists: bool) -> None:
+    services = draft.services
+    labels = LabelAdministration(services.store, services.broker.format_level)
+    with draft.checking(*draft.path, "properties") as path:
+        stored = await labels.properties(draft.name) if exists else {}
+        changes, shown = property_edit(stored, draft.wanted, "namespace")
+        if changes:
+            await services.permit(draft.scope, "namespaces.update")
+            draft.require_level(STORED_PROPERTIES)
+            draft.add(
+                path,
+                Stage.TOPICS,  # a new namespace exists by then
+                f"set properties of {draft.scope}: {shown}",
+                call="namespaces.set_properties",
+                namespace=draft.name,
+                changes=changes,
+            )

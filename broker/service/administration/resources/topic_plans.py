@@ -6,8 +6,12 @@ from dataclasses import dataclass
 
 from broker.access.rules import Resource
 from broker.api.internal_topics import stores_state
-from broker.service.administration.catalog import checked_properties
-from broker.service.administration.resources.draft import Draft, differences, limit_name
+from broker.service.administration.resources.draft import (
+    Draft,
+    differences,
+    limit_name,
+    property_edit,
+)
 from broker.service.administration.resources.policy_plans import (
     Inheritance,
     Overrides,
@@ -82,16 +86,26 @@ class _TopicPlan:
             if others := self.wanted.keys() - {"create", "policies"}:
                 raise InvalidArgument(f"`create: false` allows only policies; remove {min(others)}")
             return
-        with draft.checking(*self.path, "properties"):
-            properties = checked_properties(self.wanted.get("properties", {}))
-            if self.record and not properties.items() <= {*self.record.properties}:
-                raise InvalidArgument(
-                    f"{self} has other properties, which cannot change; correct the file"
-                )
+        with draft.checking(*self.path, "properties") as path:
+            await self._plan_properties(path)
         with draft.checking(*self.path, "partitions") as path:
             await (self._plan_resize(path, self.record) if self.record else self._plan_creation())
         if self.wanted.get("subscriptions"):
             await self._plan_subscriptions()
+
+    async def _plan_properties(self, path: KeyPath) -> None:
+        stored = dict(self.record.properties) if self.record else {}
+        changes, shown = property_edit(stored, self.wanted, "topic")
+        if changes and self.record:
+            await self.draft.services.permit(Resource.of(self.name), "policies.set")
+            self.draft.add(
+                path,
+                Stage.TOPIC_POLICIES,
+                f"set properties of {self}: {shown}",
+                call="topics.set_properties",
+                topic=self.name.full,
+                changes=changes,
+            )
 
     async def _plan_policies(self, path: KeyPath, inheritance: Inheritance) -> None:
         draft = self.draft
@@ -169,7 +183,11 @@ class _TopicPlan:
             uses=self._uses(max(partitions, 1)),
             topic=self.name.full,
             partitions=partitions,
-            properties=self.wanted.get("properties", {}),
+            properties={
+                key: value
+                for key, value in self.wanted.get("properties", {}).items()
+                if value is not None
+            },
         )
 
     async def _plan_resize(self, path: KeyPath, record: AnyTopicRecord) -> None:

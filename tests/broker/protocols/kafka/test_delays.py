@@ -197,3 +197,14 @@ async def test_append_times_replace_the_timestamps_of_both_parts(raw, sdk):
 
     await raw.fetch("t", 1, wait_ms=30_000)
     assert [one[0] for one in await records_in(raw)] == [result.append_time_ms] * 2
+
+
+async def test_too_long_a_delay_refuses_the_whole_batch_unless_it_is_resent(raw, allow, loaded):
+    await allow(True)
+    assert not (await raw.produce("t", numbered(0, "d-"))).error
+    await allow(True, max_delivery_delay_ms=1_000)
+    await eventually(lambda: loaded().policies.max_delivery_delay_ms > 0)
+
+    assert not (await raw.produce("t", numbered(0, "d-"))).error
+    assert (await raw.produce("t", numbered(2, "d-"))).error == Code.POLICY_VIOLATION
+    assert await stored(raw, loaded) == ([1], 1)

@@ -513,3 +513,12 @@ async def test_a_burst_in_one_batch_is_shared_among_waiting_members(raw, join, l
     assert sorted([*one] for one in await fetches) == [
         [*range(first, first + 10)] for first in range(0, 40, 10)
     ]
+
+
+async def test_without_auto_creation_a_group_needs_its_subscription(raw, sdk, join):
+    await sdk.admin.policies.set({"auto_create_subscriptions": False}, topic="fixed")
+    await sdk.admin.topics.create("fixed")
+
+    assert (await ShareMember(raw.call, "a").heartbeat("fixed")).error == Code.INVALID_REQUEST
+    await sdk.admin.subscriptions.create("fixed", "g")
+    await join("b", "fixed")

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from wsproto import ConnectionType, WSConnection, events
 
@@ -204,3 +206,17 @@ async def test_beside_an_older_broker_a_client_that_hoards_retained_messages_is_
         assert (await hoarder.subscribe(*["#"] * 50))[-1] == 0x97
 
     assert await other.subscribe("a") == [1]
+
+
+async def test_required_encryption_refuses_only_new_wills(cluster):
+    watcher = await cluster.client()
+    await watcher.subscribe("wills")
+    earlier = await cluster.client("a", will=Will("wills", b"a"))
+    cluster.topic.policies = replace(cluster.topic.policies, encryption_required=True)
+
+    with pytest.raises(Closed, match="encryption_required"):
+        await cluster.client("b", will=Will("wills", b"b"))
+    await cluster.client("c")
+    earlier.drop()
+
+    assert await watcher.payloads() == [b"a"]

@@ -161,3 +161,20 @@ async def test_a_transaction_id_decides_no_other_message_at_its_place(nodes, raw
     assert not await succeeds(raw.end("t", earlier))
     await sdk.admin.topics.delete("t", force=True)
     assert not await succeeds(raw.end("t", transaction))
+
+
+@pytest.mark.parametrize("policy", [{"delayed_delivery": False}, {"max_delivery_delay_ms": 1}])
+async def test_policies_on_delays_leave_half_messages_alone(raw, sdk, policy):
+    await sdk.admin.policies.set(policy, topic="limited")
+    transaction = await raw.send_half("limited", b"half")
+    in_2100_ms = 4_102_444_800_000
+    if "delayed_delivery" in policy:
+        await raw.send_at("limited", b"other", in_2100_ms)
+    else:
+        with pytest.raises(Refused, match="max_delivery_delay_ms"):
+            await raw.send_at("limited", b"other", in_2100_ms)
+        await raw.send("limited", b"other")
+
+    assert bodies(await raw.take("limited")) == [b"other"]
+    await raw.end("limited", transaction)
+    assert bodies(await raw.take("limited")) == [b"half"]

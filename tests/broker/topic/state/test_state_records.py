@@ -68,6 +68,7 @@ from broker.topic.state.state_records import (
     LogLength,
     OptionsSet,
     PlannedPart,
+    PropertiesSet,
     Redelivered,
     RedeliveryCount,
     ScheduleProgress,
@@ -244,6 +245,7 @@ RECORDS: dict[str, StateRecord] = {
         (SourceProgress("p", False, 0, 41, 0, (StoredBatch(40, 41, 7, 0, 2),)),)
     ),
     "sources_forgotten": SourcesForgotten(("~1-1", "~1-2")),
+    "properties_set": PropertiesSet("s", (("team", "eu"),)),
     "options_set": OptionsSet("s", 2, 300, "persistent://public/default/größe"),
     "options_with_roles": OptionsSet("s", 0, 3, "persistent://a/b/dead", ("app", "größe")),
     "filter_set": FilterSet("s", "A || B", "größe > 1"),

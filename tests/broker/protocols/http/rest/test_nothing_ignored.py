@@ -38,7 +38,7 @@ REFUSED = [
     ("POST", f"{TOPIC}/retention?isGlobal=true", retention(1, 1), 501, "isGlobal"),
     ("PUT", "namespaces/public/new", {"retention_policies": retention(-1, 0)}, 412, "keep nothing"),
     ("PUT", "namespaces/public/new", {"retention_policies": {"minutes": 1}}, 400, "minutes"),
-    ("PUT", "namespaces/public/new", {"encryption_required": True}, 501, "encryption_required"),
+    ("PUT", "namespaces/public/new", {"resource_group_name": "a"}, 501, "resource_group_name"),
     ("PUT", "namespaces/public/new", {"subscription_auth_mode": "Prefix"}, 501, "Prefix"),
     (
         "PUT",
