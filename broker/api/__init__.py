@@ -2,6 +2,7 @@
 
 - `requests`: the requests, responses and callbacks of producers and consumers.
 - `hash_ranges`: the ranges of key hashes that a consumer or reader chooses.
+- `single_ids`: the ids of batched messages that Pulsar's clients got one by one.
 - `connection`: what a broker knows about a client's connection.
 - `transactions`: the identity and the state of a transaction.
 - `half_messages`: messages that wait for a commit or a rollback.

@@ -550,6 +550,8 @@ class OpenConsumer:
     """If set, a new consumer is refused unless this schema can read the topic's messages."""
     whole_entries: bool = False
     """If true, only compaction cuts an entry. It is divided to share work, not to fit limits."""
+    takes_shares: bool = True
+    """If false, an entry that is this consumer's turn is not divided among idle consumers."""
     cuts_erased: bool = False
     """If true, so does erasure (C6), when all that is left of the entry is sent at once."""
     priority_level: int = 0

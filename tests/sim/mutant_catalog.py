@@ -1379,6 +1379,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="pulsar",
     ),
     _mutant(
+        "pulsar_part_acknowledges_others",
+        "P4: a consumer acknowledges the messages of a batch that went to another one",
+        ("broker/protocols/pulsar/batch_parts.py", "if is_rest and earlier is None:", "if True:"),
+        workload="pulsar",
+    ),
+    _mutant(
         "kafka_gap_accepted",
         "K1: a batch is stored ahead of one that was refused",
         (

@@ -19,6 +19,8 @@ The sessions:
 - `lookups`: finds partitions, owners and the topics of a namespace.
 - `topic_watches`: tells pattern consumers about new and deleted topics.
 - `producers`, `consumers`: the producers and consumers of a connection.
+- `batch_parts`: chooses how a part of a batch is sent, and what its acknowledgement covers.
+- `index_support`: finds out whether a consumer acknowledges by batch index.
 - `unsent`: keeps the messages of a split batch until their consumer has permits.
 - `schemas`: the schemas of topics.
 - `transactions`: the requests to a transaction coordinator.

@@ -36,6 +36,9 @@ class Client:
         self.listener = listener_of(broker, transport)
         """The named listener of lookups that name none."""
         self.max_message_bytes = 0
+        self.version = ""
+        self.java_version: tuple[int, ...] = ()
+        """Empty unless it is Java's client."""
         self.is_go_client = False
         """Go's client hangs up at `end_of_topic`, and forgets a producer at most `send_error`s."""
         self.is_cpp_client = False

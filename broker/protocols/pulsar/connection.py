@@ -14,6 +14,7 @@ from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.consumers import Consumers, Seeks
 from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
+from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
 from broker.protocols.pulsar.outbound import METADATA_BYTES
@@ -29,6 +30,8 @@ from serverlib.runtime.cycles import free_when_unused
 PROTOCOL_VERSION: Final = 20
 MIN_PROTOCOL_VERSION: Final = 12
 GO_CLIENTS: Final = ("Pulsar Go", "Pulsar-Go")
+JAVA_CLIENT: Final = re.compile(r"Pulsar-Java-v(\d+)\.(\d+)\.(\d+)")
+MAX_VERSION_LENGTH: Final = 100
 CPP_CLIENT: Final = "Pulsar-CPP"
 
 _NAME_AND_VERSION: Final = re.compile(r"(.+?)[- ]v?(\d.*)")
@@ -39,10 +42,15 @@ class PulsarConnection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
     def __init__(
-        self, context: HandlerContext, seeks: Seeks, connections: set[OpenConnection]
+        self,
+        context: HandlerContext,
+        seeks: Seeks,
+        guesses: Guesses,
+        connections: set[OpenConnection],
     ) -> None:
         self._context = context
         self._seeks = seeks
+        self._guesses = guesses
         self._connections = connections
         self._reader = FrameReader()
         self._commands: dict[str, Callable[[Any], None]] = {"connect": self._connect}
@@ -53,7 +61,7 @@ class PulsarConnection(asyncio.Protocol):
         self._login = login = ConnectionLogin(client, certificate_of(transport))
         self._schemas = Schemas(client, login)
         self._producers = Producers(client, login)
-        self._consumers = Consumers(client, login, self._schemas, self._seeks)
+        self._consumers = Consumers(client, login, self._schemas, self._seeks, self._guesses)
         self._watches = TopicWatches(client, login)
         client.on_drained = self._consumers.resume
         self._connections.add(client)
@@ -111,6 +119,9 @@ class PulsarConnection(asyncio.Protocol):
             return
         named = _NAME_AND_VERSION.fullmatch(str(request.client_version)[:MAX_TEXT_CHARACTERS])
         client.connection.describe_client(*(named.groups() if named else [request.client_version]))
+        client.version = str(request.client_version)[:MAX_VERSION_LENGTH]
+        if java := JAVA_CLIENT.match(client.version):
+            client.java_version = tuple(map(int, java.groups()))
         client.is_go_client = str(request.client_version).startswith(GO_CLIENTS)
         client.is_cpp_client = str(request.client_version).startswith(CPP_CLIENT)
         client.max_message_bytes = max(max_bytes - METADATA_BYTES, max_bytes // 2)

@@ -21,14 +21,16 @@ from broker.api.requests import (
     Repositioned,
     SubscriptionKind,
 )
+from broker.api.single_ids import EARLY_CHUNK
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.batch_parts import BatchParts
 from broker.protocols.pulsar.client import NO_REQUEST, Client, Work
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
 from broker.protocols.pulsar.frames import encode, text
+from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import (
-    EARLY_CHUNK,
     acknowledged_position,
     id_fields,
     start_position,
@@ -38,6 +40,7 @@ from broker.protocols.pulsar.outbound import (
     METADATA_BYTES,
     UNREADABLE,
     Outbound,
+    PartForm,
     batches_of,
     in_chunks,
     messages_of,
@@ -85,12 +88,18 @@ class Consumers:
     """Passes each consumer command of a connection to the `Consumer` with its id."""
 
     def __init__(
-        self, client: Client, login: ConnectionLogin, schemas: Schemas, seeks: Seeks
+        self,
+        client: Client,
+        login: ConnectionLogin,
+        schemas: Schemas,
+        seeks: Seeks,
+        guesses: Guesses,
     ) -> None:
         self.client = client
         self.login = login
         self.schemas = schemas
         self.seeks = seeks
+        self.guesses = guesses
         self.unsent_total = UnsentTotal()
         self._all: dict[int, Consumer] = {}
 
@@ -218,6 +227,7 @@ class Consumer:
         self._skips_by_index = False
         """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
+        self._parts: BatchParts
         self._unsent = Unsent(self._client.write, consumers.unsent_total)
         self._partition = -1
         self._seek_key = ("", "", "")
@@ -246,6 +256,7 @@ class Consumer:
                 client.backlog_bytes,
                 self._on_event,
             )
+            self._parts = BatchParts(client, self.session, consumers.guesses)
             self._traffic = consumers.login.principal.traffic(opening.topic)
             await consumers.schemas.consumer_opened(opening.topic, opening.schema)
             if self.session.closed:
@@ -287,6 +298,7 @@ class Consumer:
             replicated=request.replicated,
             entry_formats=Formats.ALL,
             whole_entries=True,
+            takes_shares=False,
             cuts_erased=self._cuts_erased,
             read_compacted=request.read_compacted,
             priority_level=request.priority_level,
@@ -311,14 +323,15 @@ class Consumer:
             )
             batches = self._batches_of(delivery, is_renumbered)
             if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
-                # The client returns permits also for messages that it skips or decrypts.
                 count = parse_header(parse_prefix(delivery.entry)[1]).count
                 charged = count - int.from_bytes(delivery.skip, "little").bit_count()
-                session.permits -= sum(one.messages for one in batches) - charged
+                session.permits -= sum(map(self._permits_for, batches)) - charged
             elif self._is_shared:
                 self._chunks.add(delivery, session.held)
             is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
-            for entry_id, batch, messages, pending in batches:
+            for outbound in batches:
+                entry_id, batch, _, pending = outbound
+                messages = self._permits_for(outbound)
                 self._traffic.count_out(messages, len(batch))
                 frame = encode(
                     "deliver",
@@ -336,6 +349,12 @@ class Consumer:
                     client.write(batch)
         self._unsent.send(session.permits)
 
+    def _permits_for(self, outbound: Outbound) -> int:
+        """Return how many permits come back. Java's client returns none for what a bitmap omits."""
+        if outbound.pending and self._client.java_version:
+            return outbound.pending.bit_count()
+        return outbound.messages
+
     def add_permits(self, session: ConsumerSession, permits: int) -> None:
         session.add_permits(min(permits, MAX_PERMITS - session.permits))
         self._unsent.send(session.permits)
@@ -346,7 +365,12 @@ class Consumer:
             if delivery.picked and not is_renumbered:
                 batches = [with_gaps(delivery, max_bytes)]
             else:
-                batches = batches_of(delivery, may_split=self._is_shared, max_bytes=max_bytes)
+                form = self._parts.form_of(delivery) if self._is_shared else PartForm.BITMAP
+                batches = batches_of(
+                    delivery, may_split=self._is_shared, max_bytes=max_bytes, form=form
+                )
+                if form is not PartForm.SINGLES and batches[0].entry_id != delivery.entry_id:
+                    self._parts.expect_no_indexes((delivery.ledger_id, delivery.entry_id))
             if len(batches) == 1 and len(batches[0].batch) <= max_bytes:
                 return batches
             return [part for one in batches for part in self._fitted(one, max_bytes)]
@@ -417,7 +441,7 @@ class Consumer:
 
         def done(error: MagnetarError | None) -> None:
             self._pending_acknowledgements -= 1
-            respond(error)
+            respond(error or refusal)
             self._finish_if_done()
 
         positions = [  # the client acknowledges a renumbered entry with its last message
@@ -425,6 +449,7 @@ class Consumer:
             for one in _positions(request.message_ids)
             if not one.batch_mask or self._has_log_indexes(session, one)
         ]
+        positions, refusal = self._narrowed(positions)
         if request.HasField("validation_error"):
             _log.warning(
                 "%s: consumer %r of %r has discarded %s, which it cannot read (Pulsar's error %d)",
@@ -439,6 +464,22 @@ class Consumer:
             session.acknowledge((), positions[-1] if positions else None, done)
         else:
             session.acknowledge(positions, None, done)
+
+    def _narrowed(
+        self, positions: list[MessagePosition]
+    ) -> tuple[list[MessagePosition], InvalidArgument | None]:
+        """Return what the client may acknowledge, and an error if a position was left out."""
+        allowed = []
+        refusal = None
+        for position in positions:
+            if (narrowed := self._parts.narrowed(position)) is not None:
+                allowed.append(narrowed)
+            elif refusal is None:
+                refusal = InvalidArgument(
+                    f"the batch {position.ledger_id}:{position.entry_id} is divided among"
+                    " consumers; acknowledge its messages when they arrive again"
+                )
+        return allowed, refusal
 
     def acknowledge_in_transaction(
         self, session: ConsumerSession, request: pb.Ack, respond: Callable[[Exception | None], None]
@@ -470,6 +511,9 @@ class Consumer:
                 "a transaction cannot acknowledge a part of a batch that compaction may have"
                 " renumbered; turn off batch index acknowledgement"
             )
+        positions, refusal = self._narrowed(positions)
+        if refusal is not None:
+            raise refusal
         positions = [*map(self._erased.without_erased, positions)]
         last = positions[-1] if is_cumulative and positions else None
         try:
@@ -603,6 +647,8 @@ class Consumer:
         if self._opening is not None:
             self._opening.cancel()
         session, self.session = self.session, None
+        if session is not None:
+            self._parts.close()
         if session is not None and close_soon:
             session.permits = 0
             asyncio.get_running_loop().call_soon(lambda: session.close(counted=False))

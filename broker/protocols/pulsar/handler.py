@@ -9,6 +9,7 @@ from functools import partial
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.connection import PulsarConnection
 from broker.protocols.pulsar.consumers import Seeks
+from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import PULSAR
 
@@ -19,4 +20,4 @@ class PulsarHandler(TcpHandler):
     protocol = PULSAR
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(PulsarConnection, context, Seeks(), self.connections)
+        return partial(PulsarConnection, context, Seeks(), Guesses(), self.connections)

@@ -1,8 +1,6 @@
 """Converts between Pulsar's message ids and positions.
 
-Both have the same ledger, entry and batch index, with one exception. Most clients never acknowledge
-a batch of which they got only a part. A shared subscription therefore sends such a part as single
-messages, with the batch index in the upper bits of the entry id.
+Both have the same ledger, entry and batch index, except for those of `broker.api.single_ids`.
 
 The receipt of a delayed message names a place in the schedule, which is no position in the log. A
 bit of its entry id says so. Another bit marks the chunks into which the broker has cut a message,
@@ -15,14 +13,13 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from broker.api.requests import WHOLE_ENTRY, MessagePosition, Receipt
+from broker.api.single_ids import EARLY_CHUNK, INDEX_SHIFT, stored_place
 from broker.protocols.pulsar.commands_pb2 import MessageId
 from magnetar.errors import InvalidArgument
 
 UNSIGNED: Final = (1 << 64) - 1
 LATEST: Final = (1 << 63) - 1
-_INDEX_SHIFT: Final = 40
 _DELAYED: Final = 1 << 62
-EARLY_CHUNK: Final = 1 << 61
 
 
 def id_fields(ledger_id: int, entry_id: int, **more: int) -> dict[str, Any]:
@@ -37,18 +34,13 @@ def receipt_id(receipt: Receipt) -> tuple[int, int]:
     return receipt.ledger_id, receipt.entry_id | _DELAYED * receipt.scheduled
 
 
-def single_entry_id(entry_id: int, index: int) -> int:
-    """Return the entry id under which one message of a batch is sent alone."""
-    return entry_id | (index + 1) << _INDEX_SHIFT
-
-
 def acknowledged_position(message_id: MessageId) -> MessagePosition | None:
     """Return the messages that an acknowledged id selects, or None if it selects none."""
     ledger_id, entry_id = message_id.ledger_id, message_id.entry_id
     if ledger_id >= LATEST or entry_id >= LATEST or entry_id & EARLY_CHUNK:
         return None
-    if entry_id >> _INDEX_SHIFT:
-        return MessagePosition(ledger_id, *_split(entry_id))
+    if entry_id >> INDEX_SHIFT:
+        return MessagePosition(ledger_id, *stored_place(entry_id, WHOLE_ENTRY))
     if not message_id.pending:
         return MessagePosition(ledger_id, entry_id)
     return MessagePosition(ledger_id, entry_id, batch_mask=~_bits(message_id.pending))
@@ -64,13 +56,13 @@ def start_position(message_id: MessageId) -> MessagePosition:
     entry_id, index = message_id.entry_id, WHOLE_ENTRY
     if entry_id > LATEST:
         entry_id = -1
-    elif entry_id >> _INDEX_SHIFT == _DELAYED >> _INDEX_SHIFT:
+    elif entry_id >> INDEX_SHIFT == _DELAYED >> INDEX_SHIFT:
         raise InvalidArgument(
             "the id from a delayed message's receipt is no position in the topic; use the id of the"
             " received message, or seek to a time"
         )
     elif entry_id < LATEST:
-        entry_id, index = _split(entry_id & ~EARLY_CHUNK)
+        entry_id, index = stored_place(entry_id, WHOLE_ENTRY)
     if pending := _bits(message_id.pending):
         index = (pending & -pending).bit_length() - 1
     return MessagePosition(message_id.ledger_id, entry_id, index, or_next=True)
@@ -88,7 +80,3 @@ def words_of(bits: int) -> list[int]:
 def _bits(words: Sequence[int]) -> int:
     encoded = b"".join([word.to_bytes(8, "little", signed=True) for word in words])
     return int.from_bytes(encoded, "little")
-
-
-def _split(entry_id: int) -> tuple[int, int]:
-    return entry_id & ((1 << _INDEX_SHIFT) - 1), (entry_id >> _INDEX_SHIFT) - 1

@@ -5,12 +5,13 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
 from crc32c import crc32c
 
 from broker.api.requests import Delivery
-from broker.protocols.pulsar.message_ids import EARLY_CHUNK, single_entry_id
+from broker.api.single_ids import EARLY_CHUNK, single_entry_id
 from magnetar.entry import (
     NO_SCHEMA_VERSION,
     Attribute,
@@ -42,13 +43,26 @@ UNREADABLE: Final = pulsar.PREFIX.pack(pulsar.MAGIC, 0, len(_NO_METADATA)) + _NO
 
 _EMPTY: Final = MessageMetadata(payload_bytes=0).SerializeToString()
 _GAP: Final = len(_EMPTY).to_bytes(4, "big") + _EMPTY
+_COMPACTED: Final = MessageMetadata(payload_bytes=0, compacted_out=True).SerializeToString()
+_COMPACTED_GAP: Final = len(_COMPACTED).to_bytes(4, "big") + _COMPACTED
 _WITHOUT_FIELDS: Final = Flag.LENGTHS | Flag.CHECKSUMS | Flag.DERIVED | Flag.SCHEMA_VERSIONS
+
+
+class PartForm(Enum):
+    """How a consumer gets some of a batch's messages."""
+
+    BITMAP = auto()
+    """The whole batch, with a bitmap of the messages to process."""
+    GAPS = auto()
+    """A batch in which the other messages are empty, and marked as compacted out."""
+    SINGLES = auto()
+    """Single messages with entry ids of their own."""
 
 
 class Outbound(NamedTuple):
     """A batch for a consumer.
 
-    `messages` is the number of permits that the client will return for it. `pending` is a bitmap of
+    `messages` is the size of the batch, including what the client skips. `pending` is a bitmap of
     the messages that are for this consumer, or 0 for all.
     """
 
@@ -58,7 +72,9 @@ class Outbound(NamedTuple):
     pending: int = 0
 
 
-def batches_of(delivery: Delivery, *, may_split: bool, max_bytes: int) -> list[Outbound]:
+def batches_of(
+    delivery: Delivery, *, may_split: bool, max_bytes: int, form: PartForm = PartForm.BITMAP
+) -> list[Outbound]:
     """Return the batches for a delivery. Raises InvalidFrame if the entry cannot be decoded.
 
     `may_split` allows single messages with their own entry ids, which are not ordered like others.
@@ -69,17 +85,26 @@ def batches_of(delivery: Delivery, *, may_split: bool, max_bytes: int) -> list[O
     everything = (1 << header.count) - 1
     wanted = everything & ~int.from_bytes(delivery.skip, "little")
     pending = 0 if wanted == everything else wanted
-    if header.flags & Flag.FOREIGN and not (pending and may_split):
+    if header.flags & Flag.FOREIGN and form is PartForm.BITMAP:
         protocol, batch = foreign_part(stored, header)
         if protocol == WireProtocol.PULSAR:
             return [Outbound(delivery.entry_id, batch, messages_of(delivery.entry), pending)]
     view = EntryView(stored, verify=False)
     if view.count == 1:
         return [_single(view, 0, delivery.entry_id, max_bytes)]
+    if not may_split:
+        return [Outbound(delivery.entry_id, _batch(view, max_bytes), view.count, pending)]
     # Copies can come from different producers and times, which one batch cannot express.
-    if not (may_split and (pending or view.header.flags & Flag.PROVENANCE)):
-        converted = _batch(view, max_bytes)
-        if len(converted) <= max_bytes or not may_split:
+    is_uniform = not view.header.flags & Flag.PROVENANCE and _have_one_schema(
+        view, range(view.count)
+    )
+    if is_uniform and form is not PartForm.SINGLES:
+        if form is PartForm.GAPS:
+            converted = _batch_of_only(view, wanted, max_bytes)
+            pending = 0
+        else:
+            converted = _batch(view, max_bytes)
+        if len(converted) <= max_bytes:
             return [Outbound(delivery.entry_id, converted, view.count, pending)]
     return [
         _single(view, index, single_entry_id(delivery.entry_id, index), max_bytes)
@@ -179,6 +204,14 @@ def _batch(view: EntryView, max_bytes: int) -> bytes:
     metadata = Metadata(**_batch_fields(view, 0), messages=view.count)
     if not _have_one_schema(view, range(view.count)):
         metadata.ClearField("schema_version")
+    return _compressed(metadata, b"".join(parts), max_bytes)
+
+
+def _batch_of_only(view: EntryView, wanted: int, max_bytes: int) -> bytes:
+    parts = [_COMPACTED_GAP] * view.count
+    for index in indexes_of(wanted):
+        parts[index] = b"".join(_described(view, index, view.payload(index)))
+    metadata = Metadata(**_batch_fields(view, 0), messages=view.count)
     return _compressed(metadata, b"".join(parts), max_bytes)
 
 

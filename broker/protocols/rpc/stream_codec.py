@@ -29,6 +29,7 @@ from broker.api.requests import (
     SubscriptionKind,
     Withdrawn,
 )
+from broker.api.single_ids import stored_place
 from broker.selector import parse_filter
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
@@ -107,8 +108,7 @@ def position_of(position: pb.Position) -> MessagePosition:
         )
     return MessagePosition(
         position.ledger_id,
-        position.entry_id,
-        position.batch_index,
+        *stored_place(position.entry_id, position.batch_index),
         int.from_bytes(indexes, "little") if indexes else 0,
         position.epoch if position.HasField("epoch") else None,
         abort_epoch=position.abort_epoch,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from broker.api.requests import InitialPosition, MessagePosition
+from broker.api.single_ids import stored_place
 from magnetar import enums
 from magnetar.admin.topic_values import Where
 from magnetar.errors import InvalidArgument
@@ -43,7 +44,7 @@ def position_of(message_id: MessageId, topic: TopicName) -> MessagePosition:
     if message_id.partition != topic.partition:
         raise InvalidArgument(f"message {message_id} does not belong to {topic.full}")
     return MessagePosition(
-        message_id.ledger_id, message_id.entry_id, max(message_id.batch_index, -1)
+        message_id.ledger_id, *stored_place(message_id.entry_id, max(message_id.batch_index, -1))
     )
 
 

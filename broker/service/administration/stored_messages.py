@@ -169,7 +169,7 @@ async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:
         if entry.removed >> index & 1:
             raise InvalidArgument("compaction has removed it")
     except InvalidArgument as error:
-        raise MessageNotFound(f"{name.full} has no message {position}: {error}") from None
+        raise MessageNotFound(f"{name.full} has no message {shown}: {error}") from None
     return entry
 
 

@@ -147,6 +147,7 @@ class ConsumerSession:
         "reports_begun",
         "return_token",
         "skipped_messages",
+        "takes_shares",
         "unacknowledged",
         "unread",
         "whole_entries",
@@ -172,6 +173,7 @@ class ConsumerSession:
         self.whole_topic = request.whole_topic
         self.entry_formats = request.entry_formats
         self.whole_entries = request.whole_entries
+        self.takes_shares = request.takes_shares
         self.cuts_erased = request.cuts_erased
         self.priority_level = request.priority_level
         self.hash_ranges = request.hash_ranges.ranges if request.hash_ranges else ()
@@ -349,6 +351,21 @@ class ConsumerSession:
                 count = last.cumulative_mask_of(sent.count).bit_length()
                 found.append(MessagePosition(*last_key, batch_mask=full_mask(count)))
         return found
+
+    def are_acknowledged(self, first_ordinal: int, mask: int) -> bool:
+        """Return whether the subscription has acknowledged all these messages of an entry."""
+        return not mask & ~self._subscription.cursor.mask(first_ordinal, mask.bit_length())
+
+    def is_tracked(self, key: tuple[int, int]) -> bool:
+        """Return whether an entry has messages that wait, or are in flight to any consumer."""
+        return self._subscription.dispatcher.outcomes.span_of(key) is not None
+
+    def is_divided(self, key: tuple[int, int]) -> bool:
+        """Return whether several consumers hold messages of an entry."""
+        sent = self._subscription.dispatcher.in_flight.get(key)
+        if sent is None or len(sent.parts) == 1:
+            return False
+        return len({part.consumer for part in sent.parts}) > 1
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""

@@ -484,7 +484,7 @@ class Sender:
         `first` is the consumer that the picker has just returned. Each consumer gets one delivery.
         """
         limit = NO_BOUND if first.whole_entries else self.throttle.affordable(entry, limit)
-        if min(mask.bit_count(), limit) <= self.step:
+        if min(mask.bit_count(), limit) <= self.step or not first.takes_shares:
             now = mask if first.whole_entries else lowest_bits(mask, min(limit, self.last_capacity))
             self.send(first, entry, now, redelivered, reason, keys)
             self.picker.served(first)

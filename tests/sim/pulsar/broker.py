@@ -38,7 +38,7 @@ class PulsarBroker(CompactingBroker):
         context = HandlerContext("", self.broker, None, (), None)
 
         def accept(link: Side):
-            connection = PulsarConnection(context, {}, set())
+            connection = PulsarConnection(context, {}, {}, set())
             connection.connection_made(Transport(link))
             return connection.data_received, lambda: connection.connection_lost(None)
 

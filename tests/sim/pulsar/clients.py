@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import deque
 from typing import NamedTuple
 
+from broker.api.requests import SubscriptionKind
 from broker.protocols.pulsar.consumers import CUMULATIVE
 from broker.protocols.pulsar.frames import FrameReader, encode
 from magnetar.entry import EntryView, pulsar
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
+from tests.broker.protocols.pulsar.batch_parts import JAVA, awaited, shown
 from tests.client.entry.pulsar_batches import batch, framed, single
 from tests.sim.client_process import KEEPALIVE_S, Stream
 from tests.sim.compaction.clients import Client
@@ -33,9 +35,9 @@ class Session:
         self._reader = FrameReader()
         self._unread: deque[tuple] = deque()
 
-    async def connect(self, owner: Address) -> None:
+    async def connect(self, owner: Address, version: str = "simulated") -> None:
         await self._stream.open(Address(owner.host, PULSAR_PORT))
-        self.send("connect", client_version="simulated", protocol_version=20)
+        self.send("connect", client_version=version, protocol_version=20)
         await self.expect("connected")
 
     def send(self, name: str, content: bytes = b"", **fields) -> None:
@@ -100,7 +102,9 @@ class Producer(Client):
         for ids in by_key.values():
             messages = [*map(self._message, ids)]
             fields = {"sequence_id": ids[0], "highest_sequence_id": ids[-1]}
-            sends.append(Send(framed(*batch([(one, {}) for one in messages], **fields)), messages))
+            keyed = [(message, {"partition_key": message}) for message in messages]
+            self.reference.batched.update(messages)
+            sends.append(Send(framed(*batch(keyed, **fields)), messages))
         return sends
 
 
@@ -129,3 +133,32 @@ class Consumer(Client):
                 view = EntryView(pulsar.to_columns(metadata, payload, "", metadata.messages))
                 self.reference.received.update(view.payloads())
             session.send("ack", consumer_id=1, type=CUMULATIVE, message_ids=[body.message_id])
+
+
+class KeySharedConsumer(Client):
+    """Acknowledges like Java's client, late, and also after it has reconnected (P4)."""
+
+    def __init__(self, world, name: str) -> None:
+        super().__init__(world, name)
+        self._unsent: list[dict] = []
+
+    async def work(self, owner: Address, stream: Stream) -> None:
+        session = Session(stream)
+        await session.connect(owner, JAVA)
+        options = {"type": SubscriptionKind.KEY_SHARED, "initial_position": 1}
+        session.send("subscribe", topic=TOPIC, subscription="keys", consumer_id=1, **options)
+        await session.expect("success")
+        session.send("flow", consumer_id=1, permits=10)
+        while self.world.healed or self.random.random() > 0.1:
+            if self._unsent:
+                session.send("ack", consumer_id=1, message_ids=self._unsent)
+                self._unsent = []
+            body, content = await session.expect("deliver")
+            await self.clock.sleep(self.random.uniform(0.0, 0.02))
+            pending = awaited(body, content)
+            session.send("flow", consumer_id=1, permits=pending.bit_count())
+            entry = {"ledger_id": body.message_id.ledger_id, "entry_id": body.message_id.entry_id}
+            for index, message in shown(body, content).items():
+                self.reference.received_by_key.add(message)
+                pending ^= 1 << index
+                self._unsent.append({**entry, "pending": [pending] if pending else []})

@@ -9,7 +9,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults
 from tests.sim.loop import SimulationError
 from tests.sim.pulsar.broker import PulsarBroker
-from tests.sim.pulsar.clients import Consumer, Producer
+from tests.sim.pulsar.clients import Consumer, KeySharedConsumer, Producer
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
 
@@ -17,10 +17,13 @@ from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 class Reference:
     confirmed: list[bytes] = field(default_factory=list)
     received: set[bytes] = field(default_factory=set)
+    batched: set[bytes] = field(default_factory=set)
+    received_by_key: set[bytes] = field(default_factory=set)
 
     @property
     def missing(self) -> list[bytes]:
-        return [one for one in self.confirmed if one not in self.received]
+        complete = self.received - (self.batched - self.received_by_key)
+        return [message for message in self.confirmed if message not in complete]
 
 
 class PulsarWorld(ClusterWorld):
@@ -32,6 +35,7 @@ class PulsarWorld(ClusterWorld):
         self.brokers = [*self.broker_processes]
         self.producers = [Producer(self, f"p{n}") for n in range(2)]
         self.clients = [*self.producers, Consumer(self, "c0")]
+        self.clients += [KeySharedConsumer(self, f"c{n}") for n in (1, 2)]
 
     def run(self) -> Outcome:
         return replace(super().run(), acknowledged=len(self.reference.confirmed))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from broker.api.single_ids import stored_place
 from broker.cluster.leaders import Leaders
 from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.inspection import OwnerTrace
@@ -56,7 +57,8 @@ class RoutedTrace:
         if trace.message is not None:
             message_id = trace.message.message_id
         elif isinstance(message_id, MessageId):
-            message_id = replace(message_id, batch_index=max(message_id.batch_index, 0))
+            entry_id, index = stored_place(message_id.entry_id, max(message_id.batch_index, 0))
+            message_id = replace(message_id, entry_id=entry_id, batch_index=index)
         trace = await self._with_dead_letters(trace, name, str(message_id))
         if trace.state == "deleted" and trace.message is None and not trace.warnings:
             raise MessageNotFound(

@@ -12,7 +12,7 @@ from broker.protocols.pulsar.commands_pb2 import MessageId
 from broker.protocols.pulsar.frames import FrameReader, encode
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
-from broker.protocols.pulsar.outbound import batches_of
+from broker.protocols.pulsar.outbound import PartForm, batches_of
 from broker.topic.publishing.unordered_ids import UnorderedIds
 from broker.topic.state.deduplication import Source
 from magnetar.entry import Columns, EntryView, Prefix, convert, encode_batch, encode_prefix
@@ -75,7 +75,10 @@ def test_a_consumer_gets_and_acknowledges_exactly_its_part_of_an_entry(seed, may
     delivery = Delivery(3, 4, encode_prefix(Prefix(1, 1, 0)) + stored, skip, 0, 0)
 
     received, acknowledged = [], 0
-    for one in batches_of(delivery, may_split=may_split, max_bytes=random.choice((50, 1 << 20))):
+    form = random.choice((PartForm.BITMAP, PartForm.SINGLES))
+    for one in batches_of(
+        delivery, form=form, may_split=may_split, max_bytes=random.choice((50, 1 << 20))
+    ):
         view = EntryView(check_batch(memoryview(one.batch), 0).encode("p", None))
         own = one.pending or (1 << view.count) - 1
         received += [fields(view, index) for index in range(view.count) if own >> index & 1]

@@ -296,7 +296,7 @@ def test_what_a_pulsar_consumer_left_of_a_batch_goes_to_the_sdk(client, sdk, top
 
 
 @pytest.mark.parametrize("family", ["pulsar", "sdk"])
-def test_a_burst_in_one_batch_is_shared_among_idle_consumers(client, sdk, topic, family):
+def test_a_batch_stays_whole_among_idle_consumers_and_keeps_its_ids(client, sdk, topic, family):
     consumers = [client.subscribe(topic, "s", ConsumerType.Shared) for _ in range(4)]
     stats = sdk.admin.subscriptions.stats
     eventually_blocking(lambda: all(one.permits for one in stats(topic, "s").consumers))
@@ -308,6 +308,6 @@ def test_a_burst_in_one_batch_is_shared_among_idle_consumers(client, sdk, topic,
             producer.send_many(numbers(0, 40))
 
     shares = spread(consumers, 40)
-    assert [len(one) for one in shares] == [10] * 4
+    assert [message.message_id().batch_index() for message in max(shares, key=len)] == [*range(40)]
     assert sorted((body for one in shares for body in data(one)), key=int) == numbers(0, 40)
     until_no_backlog(sdk, topic)

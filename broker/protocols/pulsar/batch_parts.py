@@ -1,0 +1,139 @@
+"""Chooses how a consumer gets a part of a batch, and limits its acknowledgements to that part (P4).
+
+Decision 0058 describes the behaviour of the clients on which this relies.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import Final
+
+from broker.api.requests import WHOLE_ENTRY, Delivery, MessagePosition
+from broker.protocols.pulsar.client import Client
+from broker.protocols.pulsar.index_support import Guesses, IndexSupport
+from broker.protocols.pulsar.outbound import PartForm
+from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.in_flight import Key
+from magnetar.entry import parse_prefix
+from serverlib.runtime.cycles import free_when_unused
+
+JAVA_ACKNOWLEDGES_BY_INDEX: Final = (4, 1, 0)
+"""From this version on, Java's client does so by default."""
+JAVA_COMPLETES_PARTS: Final = (4, 2, 4)
+"""This version acknowledges an entry once the messages in the delivery's bitmap are done."""
+SPARE_ENTRIES: Final = 1_000
+
+
+@dataclass(slots=True)
+class _MostRedelivered:
+    """Among a consumer's parts of one entry, the one that its client can have made dead letters.
+
+    `mask` is 0 if no part was redelivered, or if several have the highest count.
+    """
+
+    count: int = 0
+    mask: int = 0
+    needs_own_ids: bool = False
+
+
+class BatchParts:
+    """The parts of batches that one consumer got under their entries' ids."""
+
+    def __init__(self, client: Client, session: ConsumerSession, guesses: Guesses) -> None:
+        self._client = client
+        self._session = session
+        self._support = IndexSupport(
+            guesses,
+            (session.topic, session.subscription_name, client.version),
+            clock=client.broker.clock,
+            on_timeout=self._take_back_unconfirmed,
+        )
+        self._unconfirmed: dict[Key, None] = {}
+        self._with_gaps: dict[Key, _MostRedelivered] = {}
+        self._prune_at = SPARE_ENTRIES
+
+    def form_of(self, delivery: Delivery) -> PartForm:
+        """Return the form for a delivery of a shared subscription, and remember it."""
+        key = delivery.ledger_id, delivery.entry_id
+        if not delivery.skip:
+            self._with_gaps.pop(key, None)
+            return PartForm.BITMAP
+        skipped = int.from_bytes(delivery.skip, "little")
+        first_ordinal = parse_prefix(delivery.entry)[0].first_ordinal
+        is_rest = self._session.are_acknowledged(first_ordinal, skipped)
+        by_default = self._client.java_version >= JAVA_ACKNOWLEDGES_BY_INDEX
+        earlier = self._with_gaps.get(key)
+        if is_rest and earlier is None:
+            if self._client.is_cpp_client and delivery.redelivery_count:
+                return PartForm.SINGLES  # it would make dead letters of the skipped messages too
+            completes = self.completes_rest(key, default=by_default)
+            return PartForm.BITMAP if completes else PartForm.SINGLES
+        if not self._client.java_version or (earlier and earlier.needs_own_ids):
+            return PartForm.SINGLES
+        if not self._relies_on_indexes(key, default=by_default):
+            return PartForm.SINGLES
+        part = self._with_gaps.setdefault(key, _MostRedelivered())
+        if delivery.redelivery_count > part.count:
+            part.count = delivery.redelivery_count
+            part.mask = ~skipped
+        elif delivery.redelivery_count == part.count and part.mask != ~skipped:
+            part.mask = 0
+        return PartForm.GAPS
+
+    def completes_rest(self, key: Key, *, default: bool) -> bool:
+        """Return whether the client is expected to acknowledge a batch that has a bitmap."""
+        if self._client.java_version >= JAVA_COMPLETES_PARTS:
+            return True
+        return self._relies_on_indexes(key, default=default)
+
+    def _relies_on_indexes(self, key: Key, *, default: bool) -> bool:
+        if not self._support.assume(default=default):
+            return False
+        if len(self._with_gaps) + len(self._unconfirmed) > self._prune_at:
+            self._prune()
+        if not self._support.is_confirmed:
+            self._unconfirmed[key] = None
+        return True
+
+    def _prune(self) -> None:
+        is_tracked = self._session.is_tracked
+        self._with_gaps = {key: part for key, part in self._with_gaps.items() if is_tracked(key)}
+        self._unconfirmed = dict.fromkeys(filter(is_tracked, self._unconfirmed))
+        self._prune_at = 2 * (len(self._with_gaps) + len(self._unconfirmed)) + SPARE_ENTRIES
+
+    def _take_back_unconfirmed(self) -> None:
+        positions = [MessagePosition(*key) for key in self._unconfirmed]
+        self._unconfirmed.clear()
+        self._session.give_back(positions)
+
+    def expect_no_indexes(self, key: Key) -> None:
+        """Note that an entry was acknowledged as a whole, or sent as single messages after all."""
+        if key in self._unconfirmed:
+            del self._unconfirmed[key]
+            if not self._unconfirmed:
+                self._support.stop_waiting()
+
+    def narrowed(self, position: MessagePosition) -> MessagePosition | None:
+        """Return the messages that an acknowledgement stands for, or None if that is unknown."""
+        if position.batch_mask and not self._support.is_confirmed:
+            self._support.confirm()
+            self._unconfirmed.clear()
+        if position.batch_mask or position.batch_index != WHOLE_ENTRY:
+            return position
+        key = position.ledger_id, position.entry_id
+        self.expect_no_indexes(key)
+        if not self._client.java_version:
+            return position
+        part = self._with_gaps.get(key)
+        if part is None:  # it may have had a part before it reconnected
+            return None if self._session.is_divided(key) else position
+        # Java's client names the whole entry after sending dead letters, instead of returning it.
+        if key in self._session.held:
+            part.needs_own_ids = part.count > 0 and not part.mask
+            others = ~part.mask if part.mask else 0
+            self._session.give_back([replace(position, batch_mask=others)])
+        return replace(position, batch_mask=part.mask) if part.mask else None
+
+    def close(self) -> None:
+        self._support.cancel_timer()
+        free_when_unused(self)
