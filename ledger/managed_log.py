@@ -55,6 +55,7 @@ from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
+from metadata.unloaded_state import UnloadedState
 from serverlib.runtime.cycles import free_when_unused
 
 SAMPLED_LEDGERS: Final = 2
@@ -208,6 +209,11 @@ class ManagedLog(LogPositions):
     def record(self) -> TopicRecord:
         """The topic's record as it was last written."""
         return self._owned.record
+
+    @property
+    def unloaded_before(self) -> UnloadedState | None:
+        """What the previous owner stored, if it unloaded the topic cleanly."""
+        return self._owned.unloaded_before
 
     def record_version(self) -> int:
         """Return the version of the metadata node that holds `record`."""

@@ -25,6 +25,7 @@ from magnetar.ids import BrokerId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import Owner, TopicRecord, TopicRepository
+from metadata.unloaded_state import UnloadedState
 
 MAX_CLAIM_ATTEMPTS: Final = 5
 
@@ -86,6 +87,7 @@ class OwnedTopic:
         """The topic record of a cancelled write, which may or may not have been applied."""
         self.record = record
         self.owner = owner
+        self.unloaded_before: UnloadedState | None = None
         self.deleted: set[LedgerId] = set()
         """The deleted ledgers that the topic record still lists as awaiting deletion.
 
@@ -133,7 +135,9 @@ class OwnedTopic:
             except BadVersion:
                 record, version = await topics.get(topic)
                 continue
-            return cls(topics, claimed, version, owner, clock, limits)
+            owned = cls(topics, claimed, version, owner, clock, limits)
+            owned.unloaded_before = record.unloaded
+            return owned
         raise LedgerFenced(
             f"cannot take ownership of topic {topic}: it was taken by {record.owner}"
         )

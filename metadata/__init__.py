@@ -19,6 +19,7 @@ Repositories:
 
 - `ledgers`: the ensembles and state of each ledger
 - `topics`: the owner and ledgers of each topic
+- `activity`: the last use of a topic and its subscriptions, and since when the cluster runs
 - `unloaded_state`: the size and backlogs of a topic that no broker has loaded
 - `topic_nodes`: keeps late writes for a deleted topic away from a new topic of the same name
 - `bucket_guards`: does the same after the topic's bucket was deleted too

@@ -151,6 +151,8 @@ QUEUE_DECLARERS: Final = 14
 """The format version from which a queue stores the role that gave it a dead-letter exchange."""
 COMPARED_SCHEDULES: Final = 14
 """The format version from which a topic stores cancellations for peers that are restored."""
+INACTIVITY: Final = 14
+"""The format version from which inactive topics and subscriptions can be deleted."""
 EVENTS: Final = 14
 """The format version that adds the history of events. An older backup would copy it."""
 CLEARED_DELAYED: Final = 14

@@ -39,6 +39,12 @@ class OperationKind(StrEnum):
     TERMINATE = "terminate"
     RESIZE = "resize"
     REMOVE_PARTITIONS = "remove_partitions"
+    EXPIRE_SUBSCRIPTION = "expire_subscription"
+
+
+CANCELLED = "cancelled"
+"""Replaces the id of an undecided operation, so that its broker cannot commit it."""
+UNSUBSCRIBING = (OperationKind.UNSUBSCRIBE, OperationKind.EXPIRE_SUBSCRIPTION)
 
 
 _CHANGE_PARTITIONS = (OperationKind.RESIZE, OperationKind.REMOVE_PARTITIONS)

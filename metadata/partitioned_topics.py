@@ -50,6 +50,8 @@ class PartitionedTopicRecord:
     layout: Layout | None = field(default=None, kw_only=True)
     undeleted_partitions: int = field(default=0, kw_only=True)
     """The number of empty partitions after the last readable one that may still have a record."""
+    expiring: str = field(default="", kw_only=True)
+    """Identifies an attempt to delete the topic as inactive. Loading a partition cancels it."""
 
     @property
     def current_layout(self) -> Layout:
@@ -89,6 +91,8 @@ def encode_partitioned_topic(record: PartitionedTopicRecord) -> bytes:
         fields["layout"] = encode_layout(record.layout)
     if record.undeleted_partitions:
         fields["undeleted_partitions"] = record.undeleted_partitions
+    if record.expiring:
+        fields["expiring"] = record.expiring
     return encode_record(fields, record.unknown_fields)
 
 
@@ -105,6 +109,7 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
         raise reader.malformed("partitions")
     layout = decode_layout(reader.take("layout"))
     undeleted = reader.number("undeleted_partitions", 0)
+    expiring = reader.text("expiring", "")
     return PartitionedTopicRecord(
         reader.text("name"),
         partitions,
@@ -114,6 +119,7 @@ def decode_any_topic(value: bytes) -> AnyTopicRecord:
         reader.rest(),
         layout=layout,
         undeleted_partitions=undeleted,
+        expiring=expiring,
     )
 
 

@@ -72,6 +72,7 @@ from magnetar.ids import BookieId, BrokerId, LedgerId
 CLUSTER: Final = "/cluster"
 KEY_CONFIRMATIONS: Final = "/key-confirmations"
 HELD_LEVEL: Final = "/held-level"
+UPTIME: Final = "/uptime"
 OBJECT_STORE: Final = "/object-store"
 BACKUPS: Final = "/backups"
 UNFINISHED_RESTORE: Final = "/unfinished-restore"
@@ -127,7 +128,7 @@ _LEAVES: Final = ((f"{TOPICS}/", 5), ("/policies/topics/", 6), (f"{LEDGERS}/", 5
 _NOT_BACKED_UP: Final = frozenset(
     path.split("/")[1]
     for path in (
-        *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, OBJECT_STORE, ZOOKEEPER_OWN),
+        *(CLUSTER, KEY_CONFIRMATIONS, HELD_LEVEL, UPTIME, OBJECT_STORE, ZOOKEEPER_OWN),
         *(BACKUPS, RUNNING_BACKUP, UNFINISHED_RESTORE, TOPIC_RESTORE),
         *(LEDGERS, SPILLED, BOOKIES, BROKERS, REPLICATION_LAG, TENANT_USAGE, EVENTS),
     )

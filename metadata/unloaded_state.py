@@ -11,6 +11,7 @@ from dataclasses import astuple, dataclass
 from typing import Any, Final, NamedTuple
 
 from magnetar.admin.topic_values import HoldStats
+from metadata.activity import NO_ACTIVITY, Activity, decode_activity, encode_activity
 from metadata.records import Json, RecordReader
 
 _CONSUMER_KINDS: Final = ("group", "mqtt_session")
@@ -47,6 +48,7 @@ class UnloadedState:
     """The parts of `size_bytes`, as in `TopicRecord`."""
     scheduled_bytes: int = 0
     """The size of the ledgers of delayed messages, which `size_bytes` omits."""
+    activity: Activity = NO_ACTIVITY
 
     @property
     def storage_bytes(self) -> int:
@@ -87,6 +89,8 @@ def encode_unloaded(state: UnloadedState) -> Json:
         fields["store_only_bytes"] = state.store_only_bytes
     if state.scheduled_bytes:
         fields["scheduled_bytes"] = state.scheduled_bytes
+    if state.activity != NO_ACTIVITY:
+        fields["activity"] = encode_activity(state.activity)
     return fields
 
 
@@ -129,4 +133,5 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         offloaded_bytes=reader.number("offloaded_bytes", 0),
         store_only_bytes=reader.number("store_only_bytes", 0),
         scheduled_bytes=reader.number("scheduled_bytes", 0),
+        activity=decode_activity(reader.take("activity")),
     )

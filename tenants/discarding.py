@@ -4,7 +4,13 @@ from __future__ import annotations
 
 from math import inf
 
-from tenants.policies import UNLIMITED, BacklogQuotaPolicy, ReplicationTopology, TopicPolicies
+from tenants.policies import (
+    UNLIMITED,
+    BacklogQuotaPolicy,
+    InactiveTopicMode,
+    ReplicationTopology,
+    TopicPolicies,
+)
 
 
 def discard_reasons(before: TopicPolicies, after: TopicPolicies) -> list[str]:
@@ -45,6 +51,14 @@ def _kept(policies: TopicPolicies) -> dict[str, float]:
         "the time to live is shorter": policies.message_ttl_ms or inf,
         "expired messages no longer become dead letters": policies.dead_letter_expired,
         "clearing a backlog drops delayed messages": not policies.clear_backlog_drops_delayed,
+        "subscriptions expire sooner": policies.subscription_expiry_ms or inf,
+        "inactive topics are deleted sooner": _bound(
+            policies.inactive_topic_ms, applies=policies.delete_inactive_topics
+        ),
+        "inactive topics are deleted with their subscriptions": not (
+            policies.delete_inactive_topics
+            and policies.inactive_topic_mode is InactiveTopicMode.SUBSCRIPTIONS_CAUGHT_UP
+        ),
         "expiry resumes": policies.expiry_suspended,
         "the backlog quota evicts by size": _bound(policies.backlog_quota_bytes, applies=evicts),
         "the backlog quota evicts by age": _bound(policies.backlog_quota_age_ms, applies=evicts),

@@ -91,6 +91,13 @@ class BacklogQuotaPolicy(StrEnum):
     EVICT_OLDEST = "evict_oldest"
 
 
+class InactiveTopicMode(StrEnum):
+    """Whether a topic that has subscriptions can be inactive. The names follow Pulsar's."""
+
+    NO_SUBSCRIPTIONS = "no_subscriptions"
+    SUBSCRIPTIONS_CAUGHT_UP = "subscriptions_caught_up"
+
+
 class ReplicationTopology(StrEnum):
     """The routes between the clusters of a replicated topic."""
 
@@ -409,11 +416,40 @@ class TopicPolicies:
         False,
         "Whether expired messages go to the subscription's dead-letter topic.",
     )
+    subscription_expiry_ms: int = _setting(
+        PolicyGroup.RETENTION,
+        0,
+        "Milliseconds without a consumer after which a subscription is deleted with its backlog;"
+        " 0 means never.",
+        minimum=0,
+        maximum=INT64_MAX // 2,
+        local=True,
+    )
+    delete_inactive_topics: bool = _setting(
+        PolicyGroup.RETENTION,
+        False,
+        "Whether a topic without messages and clients is deleted after `inactive_topic_ms`.",
+        local=True,
+    )
+    inactive_topic_ms: int = _setting(
+        PolicyGroup.RETENTION,
+        MINUTE_MS,
+        "Milliseconds without a client after which a topic is inactive.",
+        minimum=0,
+        maximum=INT64_MAX // 2,
+        local=True,
+    )
+    inactive_topic_mode: InactiveTopicMode = _setting(  # noqa: RUF009
+        PolicyGroup.RETENTION,
+        InactiveTopicMode.NO_SUBSCRIPTIONS,
+        "Whether an inactive topic must have no subscriptions, or is deleted with them.",
+        local=True,
+    )
     expiry_suspended: bool = _setting(
         PolicyGroup.RETENTION,
         False,
-        "Whether retention, time to live, evicting backlog quotas and the expiry of queues, groups"
-        " and MQTT sessions are suspended, such as after a restore.",
+        "Whether retention, time to live, evicting backlog quotas and the expiry of topics,"
+        " subscriptions, queues, groups and MQTT sessions are suspended, such as after a restore.",
         local=True,
     )
     clear_backlog_drops_delayed: bool = _setting(
@@ -800,6 +836,16 @@ class TopicPolicies:
     def expires_unsubscribed(self) -> bool:
         """Whether retention deletes the messages of a topic without subscriptions."""
         return bool(self.retention_minutes) and not self.keeps_unsubscribed
+
+    @property
+    def expires_topic(self) -> bool:
+        """Whether the topic is deleted once it is inactive."""
+        return self.delete_inactive_topics and not self.expiry_suspended
+
+    @property
+    def expires_subscriptions(self) -> bool:
+        """Whether subscriptions without consumers are deleted."""
+        return bool(self.subscription_expiry_ms) and not self.expiry_suspended
 
     def for_dead_letters(self) -> TopicPolicies:
         """Return these policies adjusted for a dead-letter topic, so that its messages are not

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 
 from broker.cluster.balance.arrivals import Arrivals
 from broker.cluster.catalog.topic_catalog import TopicCatalog
+from broker.cluster.catalog.topic_deletion import TopicDeletion
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
 from broker.cluster.maintenance import Maintenance, log_policy
 from broker.cluster.ownership.claims import Claims
@@ -27,7 +28,7 @@ from broker.topic.topic import Topic
 from ledger.driver import LedgerStore
 from ledger.managed_log import ManagedLog
 from ledger.offloaded_ledgers import Offloading
-from magnetar.errors import LedgerError, LedgerFenced, NotFound, NotOwner
+from magnetar.errors import LedgerError, LedgerFenced, NotFound, NotOwner, TopicNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
@@ -106,6 +107,7 @@ class TopicLoader:
     catalog: TopicCatalog
     memory_topics: MemoryTopics
     claims: Claims
+    deletion: TopicDeletion
     logs: LogOpener
     factory: TopicFactory
     subscriptions: TopicSubscriptions
@@ -138,7 +140,8 @@ class TopicLoader:
         topic = self.factory.create(name, log, policies)
         try:
             await topic.load()
-            await self.subscriptions.load(topic)
+            if parsed.partition >= 0:
+                await self._load_partition(topic, parsed)
             hold_back = await self._may_still_deliver(decision)
         except BaseException:
             topic.abandon()
@@ -157,6 +160,19 @@ class TopicLoader:
             if hold_back:
                 self.takeovers.hold_back(topic, decision.former)
         return topic
+
+    async def _load_partition(self, topic: Topic, name: TopicName) -> None:
+        """Make a claimed partition follow its topic, before it accepts any client."""
+        base = await self.catalog.cancel_expiry(name.base)
+        if base is None:
+            return
+        if not base.deleting:
+            await self.subscriptions.load(topic, base)
+        elif base.expiring:
+            mine = topic.log.managed.owner
+            await topic.mark_deleted()
+            await self.deletion.complete(name.full, mine)
+            raise TopicNotFound(f"{base.name} is being deleted")
 
     async def _may_still_deliver(self, decision: Decision) -> bool:
         """Return whether a silent former owner's session has outlasted the load."""

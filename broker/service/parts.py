@@ -381,6 +381,7 @@ class BrokerParts:
             catalog=self.catalog,
             memory_topics=self.memory_topics,
             claims=self.claims,
+            deletion=self.deletion,
             logs=LogOpener(
                 topics=self.topic_records,
                 ledgers=context.ledgers,

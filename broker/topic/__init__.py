@@ -9,6 +9,7 @@
 - `snapshots`: decides when that state is written as a snapshot.
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
+- `inactivity`: since when the topic and its subscriptions are unused.
 - `dead_letter_detection`: recognises dead-letter topics.
 - `meters`, `traffic`: counters for metrics and load balancing.
 - `on_done`: turns a completion callback into an awaitable.

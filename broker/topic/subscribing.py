@@ -71,7 +71,8 @@ class Subscribing:
         """The subscriptions and readers that have consumers. They are woken after each append."""
         self.ended_traffic = TrafficCounter(clock.monotonic_s())
         """The deliveries to the readers and subscriptions that no longer exist."""
-        self._opening: set[str] = set()
+        self._opening: dict[str, int] = {}
+        """The number of consumers that are being opened, by subscription."""
 
     @property
     def _by_name(self) -> Subscriptions[Subscription]:
@@ -83,6 +84,9 @@ class Subscribing:
         if self._opening or self.readers:
             return True
         return any(subscription.consumers for subscription in self._by_name.values())
+
+    def is_opening(self, subscription: str) -> bool:
+        return subscription in self._opening
 
     # --- consumers
 
@@ -99,11 +103,11 @@ class Subscribing:
         self._topic.subscribe_rate.admit(request, self._clock.monotonic_s())
         if request.joining is Joining.RECONNECTING and (self._topic.memory or not request.durable):
             request = replace(request, joining=Joining.MOVED)
-        marker = f"consumer of {request.subscription}"
-        self._opening.add(marker)
+        self._opening[request.subscription] = self._opening.get(request.subscription, 0) + 1
         skipped = request.skipped_messages
         try:
             if request.subscription:
+                await self._cancel_expiry(request)
                 if not self._by_name.shown(request.subscription):
                     self.check_consumer_limit()  # a refused consumer must create no subscription
                     if (
@@ -126,7 +130,9 @@ class Subscribing:
             if subscription.consumers:  # the consumer may have left already
                 self.served[subscription] = None
         finally:
-            self._opening.discard(marker)
+            self._opening[request.subscription] -= 1
+            if not self._opening[request.subscription]:
+                del self._opening[request.subscription]
         if self._topic.closing:
             session.close()
             self._topic.refuse_if_closing()
@@ -136,6 +142,13 @@ class Subscribing:
         session.unread, subscription.unread = subscription.unread, NO_UNREAD
         subscription.is_new = False
         return session
+
+    async def _cancel_expiry(self, request: OpenConsumer) -> None:
+        inactivity = self._topic.inactivity
+        if inactivity.may_be_expiring and inactivity.cancel_expiry is not None:
+            own = broadcast_groups.with_internal_name(request, self._by_name)
+            await inactivity.cancel_expiry(own.subscription)
+            self._topic.refuse_if_closing()
 
     def check_consumer_limit(self) -> None:
         """Raise ConsumerBusy if the topic has as many consumers as its policy allows."""
@@ -254,6 +267,7 @@ class Subscribing:
             self._by_name[name] = found
             found.unread = unread
             found.is_new = True
+            self._topic.inactivity.used(name)
             created = SubscriptionCreated(name, kind, floor, found.created_ms)
             records = [created, *found.set_settings(settings)]
             if durable:
@@ -349,6 +363,7 @@ class Subscribing:
         if self._by_name.get(subscription.name) is subscription:
             self.ended_traffic.add(subscription.dispatcher.traffic)
             del self._by_name[subscription.name]
+            self._topic.inactivity.used(subscription.name)
             self._topic.forward_queues.forget(subscription.name)
             for feature in self._topic.features:
                 feature.subscription_deleted(subscription)

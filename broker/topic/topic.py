@@ -30,6 +30,7 @@ from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.forwarding.topic_queues import TopicQueues
+from broker.topic.inactivity import Inactivity
 from broker.topic.log.epoch_gate import EpochWait
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
@@ -176,6 +177,7 @@ class Topic:
         self.successor: BrokerRegistration | None = None
         """The broker to which `close` hands the topic over."""
         self.loaded_s = self.last_used_s = clock.monotonic_s()
+        self.inactivity = Inactivity(self, clock, context.level)
 
     async def load(self) -> None:
         """Recover the topic from its state ledger and the tail of its log.
@@ -235,6 +237,10 @@ class Topic:
     def needs_owner(self) -> bool:
         """Whether the topic must stay loaded, here or at another broker."""
         return self.in_use or self.replication.active
+
+    @property
+    def has_dead_letters(self) -> bool:
+        return self._has_dead_letters
 
     @property
     def is_draining(self) -> bool:
@@ -408,6 +414,7 @@ class Topic:
         removed.
         """
         self.touch()
+        self.inactivity.used(subscription.name)
         self.expiry_timer.check_soon()
         for feature in self.features:
             feature.wake()
@@ -442,6 +449,7 @@ class Topic:
 
         `floor` is the ordinal (message number) to which the cursor moves.
         """
+        self.inactivity.used(subscription.name)
         self.replication.subscriptions.seeking(subscription.name, floor)
         self.replication.acknowledged(subscription)
 
@@ -495,6 +503,7 @@ class Topic:
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new message size limit when they reconnect."""
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
+        self.inactivity.policies_changed()
         self.publishing.policies_changed()
         self.replication.follow()
         self._dispatch_rate.follow(topic_limit(policies))
@@ -663,6 +672,7 @@ class Topic:
         for subscription in self.durable_subscriptions():
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
+        self.inactivity.close()
         self.state.snapshots.stop()
         self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")

@@ -341,6 +341,30 @@ CATALOG = (
         symptom="a restore has changed an outcome: .* delays",
     ),
     Mutant(
+        "expiry_ignores_messages",
+        "a topic that stores messages counts as inactive",
+        (Change("broker/topic/inactivity.py", " or stores_messages(record)", ""),),
+        sites=1,
+        steps=("delete_inactive_topic",),
+        symptom="inactive",
+    ),
+    Mutant(
+        "expiry_ignores_consumers",
+        "a subscription expires although it has a consumer",
+        (Change("broker/topic/inactivity.py", "if self._is_busy(subscription):", "if False:"),),
+        sites=1,
+        steps=("publish", "subscribe", "expire_subscriptions"),
+        symptom="must not expire",
+    ),
+    Mutant(
+        "expiry_ignores_replication",
+        "a replicated subscription expires",
+        (Change("broker/topic/inactivity.py", "if self._is_exempt(subscription):", "if False:"),),
+        sites=2,
+        steps=("publish", "expire_subscriptions"),
+        symptom="must not expire",
+    ),
+    Mutant(
         "objects_outlive_their_ledgers",
         "O3: the objects of a deleted topic, and of trimmed ledgers, stay in the store",
         (

@@ -51,6 +51,8 @@ BOOKIE = replace(SMALL_BOOKIE, only_copy=True)
 LIMITS = BrokerLimits(
     maintenance_interval_s=2,
     schedule_scan_interval_s=2,
+    topic_scan_loads_per_second=1_000,
+    topic_scan_reads_per_second=1_000,
     state_snapshot_records=4,
     listing_pause_s=0.05,
     close_grace_s=0.1,
@@ -316,6 +318,12 @@ class Site:
                     maintenance._maintain_soon(loaded)
             if rounds := [*maintenance._maintaining.values()]:
                 await asyncio.wait(rounds)
+
+    async def expire(self) -> None:
+        """Check for inactive topics and subscriptions. The first scan only starts their time."""
+        for node in self._nodes * 3:
+            await node.broker.topic_scanner.expire()
+            await asyncio.sleep(0.002)
 
     async def remove_drained(self, topic: str) -> None:
         """Do what the next scan of the topics would do."""

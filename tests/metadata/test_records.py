@@ -15,14 +15,17 @@ from magnetar.admin.event_values import ClusterEvent
 from magnetar.admin.topic_values import HoldStats
 from magnetar.errors import InvalidArgument, InvalidFrame, InvalidTopicName, NotSupported
 from magnetar.ids import BookieId, BrokerId, EntryId, LedgerId
+from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from metadata import paths
+from metadata.activity import Activity, running_since_ms
 from metadata.bookie_marks import BookieMark, decode_mark, encode_mark
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
 from metadata.compaction import CompactedRun, Compaction, OwedRuns
+from metadata.embedded.store import EmbeddedStore
 from metadata.events import History, Server
 from metadata.events import decode_history as decode_events
 from metadata.events import encode_history as encode_events
@@ -326,6 +329,18 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
             PatternPermission("app", "^bills-", "^amq.default$", ""),)),
         encode_namespace, decode_namespace,
     ),
+    "topic_with_activity": (
+        TopicRecord(
+            "persistent://a/b/c",
+            Owner(BrokerId("b1"), "", 2),
+            unloaded=UnloadedState(2, activity=Activity(5, True, True, (("s", 4),))),
+        ),
+        encode_topic, decode_topic,
+    ),
+    "expiring_topic": (
+        PartitionedTopicRecord("persistent://a/b/c", 2, expiring="c0ffee"),
+        encode_partitioned_topic, decode_any_topic,
+    ),
     "policies": (
         PoliciesRecord({"deduplication": False}), encode_policies, decode_policies,
     ),
@@ -344,6 +359,18 @@ def test_records_of_every_release_are_read_and_written_alike(name: str) -> None:
 
     assert decode(stored) == record
     assert encode(record) == stored
+
+
+async def test_the_uptime_keeps_its_format_and_outlasts_a_rolling_restart() -> None:
+    store = EmbeddedStore.open(None, SystemClock())
+    session = store.open_session()
+    for now_ms, incarnations in enumerate(("ab", "bc", "cd"), 1):
+        assert await running_since_ms(session, incarnations, now_ms) == 1
+    assert (await session.get(paths.UPTIME)).value == (
+        GOLDEN / "uptime.v1.json"
+    ).read_bytes().strip()
+    assert await running_since_ms(session, "ef", 4) == 4
+    await store.close()
 
 
 def test_an_entry_of_the_index_of_access_keys_keeps_its_format() -> None:

@@ -199,6 +199,46 @@ def subscriptions_per_topic(case: Case) -> None:
     case.soon_allowed(subscribe)
 
 
+# --- expiry
+
+
+def scan_for_expiry(case: Case) -> None:
+    for node in [*case.cluster.nodes] * 2:
+        case.cluster.run(node.broker.topic_scanner.expire())
+
+
+@limit(
+    "subscription_expiry_ms",
+    "delete_inactive_topics",
+    "inactive_topic_ms",
+    "inactive_topic_mode",
+    name="a consumer keeps its topic and its subscription from expiring",
+)
+def consumer_prevents_expiry(case: Case) -> None:
+    with case.connected() as client:
+        poll = client.consume(TOPIC, GROUP)
+        case.delivers(poll)
+        case.admin.topics.truncate(case.full())
+        names = case.admin.subscriptions.list(case.full())
+        case.admin.subscriptions.create(case.full(), OTHER_GROUP)
+        case.admin.topics.create(case.full(OTHER_TOPIC))
+        case.set(
+            "",
+            subscription_expiry_ms=1,
+            delete_inactive_topics=True,
+            inactive_topic_ms=0,
+            inactive_topic_mode="subscriptions_caught_up",
+        )
+
+        def only_the_unused_are_deleted() -> bool:
+            scan_for_expiry(case)
+            left = case.admin.subscriptions.list(case.full())
+            return OTHER_TOPIC not in case.topics() and left == names
+
+        case.until(only_the_unused_are_deleted, "the unused topic and subscription are deleted")
+        case.delivers(poll)
+
+
 # --- backlog quotas
 
 

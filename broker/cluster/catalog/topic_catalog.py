@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -305,6 +306,19 @@ class TopicCatalog:
             raise TopicNotFound(f"there is no partitioned topic {name.full}") from None
         await self.notify_changed(name)
         return [name.with_partition(number) for number in range(record.partitions)]
+
+    async def cancel_expiry(self, name: TopicName) -> PartitionedTopicRecord | None:
+        """Return a partitioned topic's record, if any. Cancel its expiry unless that is decided."""
+        with contextlib.suppress(NotFound):
+            found = await self._partitioned.read(name.full)
+            if isinstance(found, PartitionedTopicRecord):
+                if not found.expiring:
+                    return found
+                return await self._partitioned.change(
+                    name.full,
+                    lambda record: record if record.deleting else replace(record, expiring=""),
+                )
+        return None
 
     async def is_deleting_or_gone(self, name: TopicName) -> bool:
         """Return whether a partitioned topic is being deleted, is gone, or is now a plain topic."""

@@ -8,6 +8,7 @@ When a consumer creates or changes a subscription, the change applies to all par
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -18,10 +19,11 @@ from broker.topic.subscriptions.agreement import agreed_settings, settings_of
 from broker.topic.subscriptions.start import kept_from, not_created
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.errors import PartitionNotFound, TopicNotFound
+from magnetar.errors import BadVersion, ConnectionFailed, NotFound, PartitionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.levels import TOPIC_SUBSCRIPTIONS
+from metadata.operations import CANCELLED, OperationKind, OperationRepository, subscription_key
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
 from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
@@ -43,6 +45,7 @@ class TopicSubscriptions:
         self, store: MetadataStore, catalog: TopicCatalog, level: Callable[[], int]
     ) -> None:
         self.records = SubscriptionRepository(store)
+        self._operations = OperationRepository(store)
         self._catalog = catalog
         self._level = level
         self.subscribe: Subscribe | None = None
@@ -70,11 +73,10 @@ class TopicSubscriptions:
             return record
         return None
 
-    async def load(self, topic: Topic) -> None:
+    async def load(self, topic: Topic, base: PartitionedTopicRecord) -> None:
         """Give a newly loaded partition the layout and the subscriptions of its topic."""
         name = TopicName.parse(topic.name)
-        if name.partition < 0 or (base := await self.base_of(name)) is None:
-            return
+        topic.inactivity.cancel_expiry = partial(self._cancel_expiry, base)
         if base.layout is not None and name.partition >= base.partitions and not topic.terminated:
             # A broker with outdated metadata has just created it. No consumer would read it.
             raise PartitionNotFound(f"{topic.name} was removed")
@@ -95,6 +97,22 @@ class TopicSubscriptions:
             # A peer may have given this partition a subscription that was deleted here before.
             for deleted, time_ms in (await self.records.deletions(base)).items():
                 topic.replication.subscriptions.restore_deletion(deleted, time_ms)
+
+    async def _cancel_expiry(self, base: PartitionedTopicRecord, subscription: str) -> None:
+        """Cancel a subscription's expiry, if any. Raise ConnectionFailed if it is committed."""
+        key = subscription_key(base.name, base.created_ms, subscription)
+        found = await self._operations.find(key)
+        if found is None or found.kind is not OperationKind.EXPIRE_SUBSCRIPTION:
+            return
+        if found.targets is None:
+            with suppress(BadVersion, NotFound):
+                if found.id != CANCELLED:
+                    await self._operations.replace(found, replace(found, id=CANCELLED))
+                return
+        raise ConnectionFailed(
+            f"subscription {subscription!r} of {base.name} is expiring"
+            " (policy subscription_expiry_ms); try again"
+        )
 
     async def record_deletion(self, topic: Topic, subscription: str) -> None:
         """Store a partition's deletion of a replicated subscription for the whole topic.

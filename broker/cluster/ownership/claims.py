@@ -68,7 +68,8 @@ class Claims:
         The same write stores the topic's size and backlogs. The ownership epoch in the topic's
         record stays the same. The next owner increments it.
         """
-        mine, unloaded = topic.log.managed.owner, topic.backlogs.unloaded_state()
+        mine = topic.log.managed.owner
+        unloaded = replace(topic.backlogs.unloaded_state(), activity=topic.inactivity.at_close)
 
         def released(owner: Owner) -> Owner | None:
             is_closed = owner == mine and self._registry.get(topic.name) is None

@@ -91,6 +91,8 @@ class TopicScanner:
         """The number of topics loaded only for maintenance."""
         self.remove_drained: Visit | None = None
         """Deletes a shrunk topic's drained partitions. `broker.service.administration` sets it."""
+        self.expire: Callable[[], Awaitable[None]] | None = None
+        """Deletes inactive topics and subscriptions. `broker.service.administration` sets it."""
 
     async def run(self, finish_partitioned: Visit | None) -> None:
         """Scan periodically until cancelled."""
@@ -98,6 +100,8 @@ class TopicScanner:
             await self._clock.sleep(self._limits.topic_scan_interval_s)
             try:
                 await self.scan(finish_partitioned)
+                if self.expire is not None:
+                    await self.expire()
             except MagnetarError as error:
                 _log.info("checking unused topics was postponed: %s", error)
             except Exception:

@@ -31,6 +31,7 @@ Modules, in reading order:
 - `backlogs`: lists the subscriptions of all topics by backlog
 - `events`: lists the history of events
 - `suspended_expiry`: finds where expiry is suspended, for a diagnosis
+- `expiry`: deletes inactive topics and expired subscriptions
 - `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
 - `store_check`: checks a broker's object store for a diagnosis
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one

@@ -31,6 +31,7 @@ from broker.service.administration.definitions.services import Services
 from broker.service.administration.devices.routed import DeviceAdministration
 from broker.service.administration.diagnosis import Diagnosis
 from broker.service.administration.events import EventListing
+from broker.service.administration.expiry import ExpiryScanner
 from broker.service.administration.failover import Failover
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.groups.routed import RoutedGroups
@@ -126,6 +127,13 @@ def administration_of(
         with acting_as(SYSTEM):
             await topics.topics.finish_deletion(topic)
 
+    broker.parts.topic_scanner.expire = ExpiryScanner(
+        broker=broker,
+        store=store,
+        routing=routing,
+        operations=operations,
+        finish_deletion=resume_deletion,
+    ).scan
     tenants = TenantAdministration(
         store,
         defaults=defaults,

@@ -31,10 +31,18 @@ from broker.topic.subscriptions.backlog import expire_messages, skip_target
 from broker.topic.subscriptions.start import kept_from, stored_messages
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.errors import ConnectionFailed, SubscriptionNotFound
+from magnetar.errors import ConnectionFailed, ResourceInUse, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.operations import Operation, OperationKind, OperationRepository, Targets
+from metadata.operations import (
+    CANCELLED,
+    UNSUBSCRIBING,
+    Operation,
+    OperationKind,
+    OperationRepository,
+    Targets,
+    subscription_key,
+)
 from metadata.store import MetadataStore
 
 
@@ -56,6 +64,8 @@ class LocalOperations:
                 return Prepared({}, shown, found.terminated)
             case OperationKind.SUBSCRIBE:
                 return await _prepare_subscribing(found, proposal)
+            case OperationKind.EXPIRE_SUBSCRIPTION:
+                return Prepared(await self._prepare_expiry(found, proposal.subscription))
             case OperationKind.TRUNCATE:
                 last = await close_ledgers(found.log)
                 return Prepared({} if last is None else {"": last})
@@ -72,6 +82,25 @@ class LocalOperations:
         if not selected.subscriptions:
             return Prepared()
         return Prepared(await self._targets(selected, proposal))
+
+    async def _prepare_expiry(self, topic: Topic, name: str) -> Targets:
+        if not name:
+            return topic.inactivity.last_uses()
+        # From now on, a new consumer must see the operation's record, so that it can cancel it.
+        base = await self._broker.topic_subscriptions.base_of(TopicName.parse(topic.name))
+        seen = base and await self._operations.find(
+            subscription_key(base.name, base.created_ms, name)
+        )
+        if not seen or seen.kind is not OperationKind.EXPIRE_SUBSCRIPTION or seen.id == CANCELLED:
+            raise ResourceInUse(f"the expiry of subscription {name!r} is not recorded")
+        topic.refuse_if_closing()
+        expiry_ms = topic.policies.subscription_expiry_ms
+        selected = _select_or_empty(topic, name).subscriptions
+        used_ms = max(map(topic.inactivity.last_use_of, selected), default=0)
+        is_recent = self._clock.wall_ms() - used_ms < expiry_ms
+        if not expiry_ms or is_recent or topic.subscribing.is_opening(group_of(name)):
+            raise ResourceInUse(f"subscription {name!r} of {topic.name} has not expired")
+        return {subscription.member: 0 for subscription in selected}
 
     async def _targets(self, selected: Selection, proposal: Proposal) -> Targets:
         log, amount = selected.topic.log, proposal.amount
@@ -140,7 +169,8 @@ class LocalOperations:
                 await topic.terminate()
                 return 0
         selected = _select_or_empty(topic, operation.subscription)
-        if operation.kind is OperationKind.UNSUBSCRIBE:
+        if operation.kind in UNSUBSCRIBING:
+            backlog = sum(subscription.backlog_messages for subscription in selected.subscriptions)
             for one in selected.subscriptions:
                 one.delete_record = None  # the operation has deleted it
             await delete_selected(selected)
@@ -148,7 +178,7 @@ class LocalOperations:
                 await self._broker.topic_subscriptions.record_deletion(
                     topic, operation.subscription
                 )
-            return 0
+            return backlog if operation.kind is OperationKind.EXPIRE_SUBSCRIPTION else 0
         discarded = 0
         for one in selected.subscriptions:
             discarded += await self._move(topic, one, operation, targets)

@@ -25,6 +25,7 @@ class Proposal:
 
     It is sent in the prepare step of a two-phase commit over all partitions of a topic. If `kind`
     is None, no operation is proposed, and the partition only reports its subscriptions.
+    EXPIRE_SUBSCRIPTION without a subscription only asks for the times of the last uses.
     """
 
     kind: OperationKind | None = None

@@ -32,7 +32,7 @@ from magnetar.errors import AlreadyExists, ConnectionFailed, MagnetarError, Subs
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from metadata.layouts import Layout
-from metadata.operations import Operation, OperationKind, OperationRepository
+from metadata.operations import UNSUBSCRIBING, Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
 from metadata.subscriptions import SubscriptionRecord
@@ -174,7 +174,7 @@ class PartitionedOperations:
             name, _, member = proposal.subscription.partition(SEPARATOR)
             of = f" with a member {member!r}" if member else ""
             raise SubscriptionNotFound(f"{topic.name} has no subscription {name!r}{of}")
-        if proposal.kind is OperationKind.UNSUBSCRIBE:
+        if proposal.kind in UNSUBSCRIBING:
             # Every partition deletes all members, and a list for each may not fit into the record.
             return Plan([Prepared({member: 0 for one in partitions for member in one.targets})])
         return Plan(partitions)
@@ -210,7 +210,7 @@ class PartitionedOperations:
         records = self._subscriptions.records
         if operation.record is not None:
             await records.put(topic, operation.record)
-        elif operation.kind is OperationKind.UNSUBSCRIBE:
+        elif operation.kind in UNSUBSCRIBING:
             group = group_of(operation.subscription)
             for member in sorted({key for one in operation.targets or () for key in one}):
                 await records.delete(topic, f"{group}{SEPARATOR}{member}" if member else group)

@@ -13,7 +13,7 @@ Modules, in reading order:
 - `results`: encodes and describes the SDK's dataclasses, which handlers can return
 - `refusals`, `unsupported`: convert errors to responses
 - `clusters`, `tenants`, `topics`, `subscriptions`, `backlogs`, `schedule`, `dead_letters`,
-  `schemas`, `inspection`, `permissions`, `access`, `policies`, `fixed_policies`, `processes`,
+  `schemas`, `inspection`, `permissions`, `access`, `policies`, `processes`,
   `transactions`, `exchanges`, `acls`, `connections`, `tenant_limits`, `users`, `devices`: the
   routes, by subject
 - `offloading`: the routes that offload a topic, and the check of a store that a policy names

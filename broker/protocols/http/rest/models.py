@@ -131,6 +131,16 @@ class Retention(Model):
     retention_size_in_mb: Limit = Field(default=-1, alias="retentionSizeInMB")
 
 
+class InactiveTopicPolicies(Model):
+    """Whether and when topics without messages and clients are deleted."""
+
+    inactive_topic_delete_mode: (
+        Literal["delete_when_no_subscriptions", "delete_when_subscriptions_caught_up"] | None
+    ) = None
+    max_inactive_duration_seconds: Count | None = None
+    delete_while_inactive: bool = False
+
+
 QuotaPolicy = Literal["producer_request_hold", "producer_exception", "consumer_backlog_eviction"]
 QuotaType = Literal["destination_storage", "message_age"]
 
@@ -280,7 +290,6 @@ class NamespacePolicies(Checked):
                 "antiAffinityGroup",
                 "clusterDispatchRate",
                 "entryFilters",
-                "inactive_topic_policies",
                 "replicatorDispatchRate",
                 "resource_group_name",
             ),
@@ -291,7 +300,6 @@ class NamespacePolicies(Checked):
                 "deleted",
                 "dispatcherPauseOnAckStatePersistentEnabled",
                 "migrated",
-                "subscription_expiration_time_minutes",
             ),
             (0,),
         ),
@@ -311,6 +319,8 @@ class NamespacePolicies(Checked):
     bundles: Bundles | None = None
     retention_policies: Retention | None = None
     message_ttl_in_seconds: Count | None = None
+    subscription_expiration_time_minutes: Count | None = None
+    inactive_topic_policies: InactiveTopicPolicies | None = None
     backlog_quota_map: MapOf[QuotaType, BacklogQuota] | None = None
     persistence: Persistence | None = None
     deduplication_enabled: bool | None = Field(default=None, alias="deduplicationEnabled")

@@ -23,6 +23,7 @@ from broker.protocols.http.rest.pulsar_policies import (
     OFFLOAD_POLICIES,
     PULSAR_POLICIES,
     RETENTION,
+    SUBSCRIPTION_EXPIRY,
     TTL,
     PulsarPolicy,
 )
@@ -61,6 +62,16 @@ class Ttl(Model):
     """A time to live in seconds."""
 
     message_ttl: Count = Field(alias="messageTTL")
+
+
+class Expiration(Model):
+    """The minutes without a consumer after which a subscription is deleted."""
+
+    subscription_expiration_time: Count
+
+
+_TOPIC_QUERIES: Final = {TTL.path: Ttl, SUBSCRIPTION_EXPIRY.path: Expiration}
+"""The policies whose value is a query parameter in a topic's route."""
 
 
 async def _own_policies(call: Call) -> PolicyValues:
@@ -121,7 +132,7 @@ def _add_get(policy: PulsarPolicy, name: str, scope: str) -> None:
 
 def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
     prefix = SCOPES[scope]
-    is_in_query = policy is TTL and prefix == TOPIC
+    query = _TOPIC_QUERIES.get(policy.path) if prefix == TOPIC else None
     body = policy.body | None if policy.null_removes else policy.body
 
     @ROUTES.add(
@@ -129,8 +140,8 @@ def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
         f"{prefix}/{name}",
         "policies.set",
         summary=f"Set {name} of {scope}",
-        body=None if is_in_query else body,
-        query=Ttl if is_in_query else None,
+        body=None if query else body,
+        query=query,
         bad_value=policy.bad_value,
     )
     async def set_policy(call: Call) -> None:
@@ -139,7 +150,8 @@ def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
             return
         if policy is OFFLOAD_POLICIES:
             check_store(call, call.body)
-        await _change(call, policy.write(call.query.message_ttl if is_in_query else call.body))
+        (value,) = call.query.model_dump().values() if query else (call.body,)
+        await _change(call, policy.write(value))
 
 
 def _add_remove(policy: PulsarPolicy, name: str, scope: str) -> None:

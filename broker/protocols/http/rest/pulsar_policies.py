@@ -17,6 +17,7 @@ from broker.protocols.http.rest.models import (
     Count,
     DelayedDelivery,
     DispatchRate,
+    InactiveTopicPolicies,
     Int64,
     Limit,
     ListOf,
@@ -32,7 +33,7 @@ from broker.protocols.http.rest.models import (
 from broker.protocols.http.rest.quotas import PolicyValues, check_eviction, quota_changes, quotas_of
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
-from tenants.policies import MIB, PolicyValue, SchemaCompatibility
+from tenants.policies import MIB, MINUTE_MS, PolicyValue, SchemaCompatibility
 
 Changes = dict[str, object]
 
@@ -237,6 +238,43 @@ def _offload_changes(wanted: OffloadPolicies) -> Changes:
     }
 
 
+def _inactive_topics(found: PolicyValues) -> InactiveTopicPolicies:
+    mode = found.get("inactive_topic_mode", "no_subscriptions")
+    duration_ms = found.get("inactive_topic_ms", MINUTE_MS)
+    return InactiveTopicPolicies.model_validate(
+        {
+            "inactive_topic_delete_mode": f"delete_when_{mode}",
+            "max_inactive_duration_seconds": _units(duration_ms, 1_000),
+            "delete_while_inactive": found.get("delete_inactive_topics", False),
+        }
+    )
+
+
+def _inactive_topic_changes(wanted: InactiveTopicPolicies) -> Changes:
+    mode = wanted.inactive_topic_delete_mode
+    duration_s = wanted.max_inactive_duration_seconds
+    return {
+        "delete_inactive_topics": wanted.delete_while_inactive,
+        "inactive_topic_ms": None if duration_s is None else duration_s * 1_000,
+        "inactive_topic_mode": None if mode is None else mode.removeprefix("delete_when_"),
+    }
+
+
+INACTIVE_TOPICS: Final = PulsarPolicy(
+    path="inactiveTopicPolicies",
+    topic_path="inactiveTopicPolicies",
+    body=InactiveTopicPolicies,
+    settings=("delete_inactive_topics", "inactive_topic_ms", "inactive_topic_mode"),
+    read=_inactive_topics,
+    write=_inactive_topic_changes,
+)
+SUBSCRIPTION_EXPIRY: Final = _plain(
+    "subscriptionExpirationTime",
+    "subscriptionExpirationTime",
+    "subscription_expiry_ms",
+    Count,
+    MINUTE_MS,
+)
 OFFLOAD_POLICIES: Final = PulsarPolicy(
     path="offloadPolicies",
     topic_path="offloadPolicies",
@@ -313,6 +351,8 @@ OF_NAMESPACE: Final = {
     "offload_policies": OFFLOAD_POLICIES,
     "retention_policies": RETENTION,
     "message_ttl_in_seconds": TTL,
+    "subscription_expiration_time_minutes": SUBSCRIPTION_EXPIRY,
+    "inactive_topic_policies": INACTIVE_TOPICS,
     "persistence": PulsarPolicy(
         path="persistence",
         topic_path="persistence",

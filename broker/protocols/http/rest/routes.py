@@ -15,7 +15,6 @@ from broker.protocols.http.rest import (
     dead_letters,
     devices,
     exchanges,
-    fixed_policies,
     groups,
     inspection,
     messaging,
@@ -51,7 +50,7 @@ ROUTES: Final[dict[str, tuple[Route, ...]]] = {
     "Permissions": (*permissions.ROUTES, *acls.ROUTES, *access.ROUTES),
     "Users": tuple(users.ROUTES),
     "Connections": tuple(connections.ROUTES),
-    "Policies": (*policies.ROUTES, *constant_policies.ROUTES, *fixed_policies.ROUTES),
+    "Policies": (*policies.ROUTES, *constant_policies.ROUTES),
     "Brokers and bookies": tuple(processes.ROUTES),
     "Backups": tuple(backups.ROUTES),
 }

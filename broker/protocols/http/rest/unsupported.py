@@ -15,7 +15,6 @@ FEATURES: Final = {
     r"transactions": "statistics of transactions other than transactionMetadata",
     r"brokers/configuration": "changing a broker's settings while it runs",
     r"permissions/[^/]+/": "grants on single subscriptions",
-    r"subscriptionExpirationTime|inactiveTopicPolicies": "deleting inactive resources",
     r"deduplicationSnapshotInterval": "this policy",
 }
 """Feature names, keyed by a pattern for the rest of the path after `_OWNER`."""

@@ -43,7 +43,6 @@ JSON = {"Content-Type": "application/json"}
         ),
         ("GET", "schemas/public/default/a/schema", {}, 404, "has no schema"),
         ("GET", "/admin/v3/functions/public/default", {}, 501, "functions"),
-        ("GET", "namespaces/public/default/inactiveTopicPolicies", {}, 501, "inactive"),
         ("PATCH", "tenants/functions", {}, 405, "use DELETE"),
         ("GET", "namespaces/schemas/functions/nothing", {}, 404, "/docs"),
         ("PUT", "clusters", {"json": {}}, 405, "use GET"),

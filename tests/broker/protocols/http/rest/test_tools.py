@@ -13,12 +13,28 @@ NAMESPACE = "namespaces/public/default"
 TOPIC = "persistent/public/default/t"
 
 
-async def test_defaults_of_missing_policies_are_returned_and_accepted() -> None:
+async def test_the_policies_that_delete_are_set_read_and_removed() -> None:
     async with rest() as call:
         name = "subscriptionExpirationTime"
         assert (await call("POST", f"{NAMESPACE}/{name}", 0))[0] == 204
-        assert (await call("POST", f"{NAMESPACE}/{name}", 5))[0] == 501
-        assert await call("GET", f"{NAMESPACE}/{name}") == (204, "")
+        assert (await call("POST", f"{NAMESPACE}/{name}", 5))[0] == 204
+        assert await call("GET", f"{NAMESPACE}/{name}") == (200, 5)
+        inactive = {
+            "inactiveTopicDeleteMode": "delete_when_subscriptions_caught_up",
+            "maxInactiveDurationSeconds": 90,
+            "deleteWhileInactive": True,
+        }
+        await call("PUT", TOPIC)
+        assert (await call("POST", f"{TOPIC}/{name}?{name}=2"))[0] == 204
+        for scope in (NAMESPACE, TOPIC):
+            assert (await call("POST", f"{scope}/inactiveTopicPolicies", inactive))[0] == 204
+            assert await call("GET", f"{scope}/inactiveTopicPolicies") == (200, inactive)
+        assert (await call("GET", f"{TOPIC}/policies"))[1] == {
+            "subscription_expiry_ms": 120_000,
+            "delete_inactive_topics": True,
+            "inactive_topic_ms": 90_000,
+            "inactive_topic_mode": "subscriptions_caught_up",
+        }
         assert (await call("GET", f"namespaces/public/missing/{name}"))[0] == 404
         assert (await call("DELETE", f"{NAMESPACE}/subscriptionExpirationTime"))[0] == 204
 

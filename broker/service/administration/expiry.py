@@ -1,0 +1,285 @@
+"""Deletes inactive topics and expired subscriptions, where a policy asks for that.
+
+A topic is deleted only while it is unloaded, by a compare-and-set that fails if a broker has loaded
+it. A subscription of a partitioned topic expires in an operation that any new consumer cancels.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from broker.access.context import acting_as
+from broker.api.internal_topics import EXCHANGE_PREFIX, is_reserved
+from broker.api.requests import SYSTEM
+from broker.cluster.ownership.ownership import preferred
+from broker.service.administration.operation_values import Proposal
+from broker.service.administration.partitioned_operations import PartitionedOperations
+from broker.service.administration.routing import Routing
+from broker.service.broker import Broker
+from broker.topic.inactivity import WHOLE_TOPIC, last_uses
+from magnetar.errors import MagnetarError, NotFound, ResourceInUse
+from magnetar.topic import TopicName
+from metadata.activity import running_since_ms
+from metadata.levels import INACTIVITY
+from metadata.operations import OperationKind, Targets
+from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
+from metadata.store import MetadataStore
+from metadata.topics import TopicRecord, TopicRepository
+from serverlib.in_turns import in_turns
+from tenants.policies import TopicPolicies
+
+_log = logging.getLogger(__name__)
+
+
+class ExpiryScanner:
+    """Checks this broker's share of the topics that have one of the two policies."""
+
+    def __init__(
+        self,
+        *,
+        broker: Broker,
+        store: MetadataStore,
+        routing: Routing,
+        operations: PartitionedOperations,
+        finish_deletion: Callable[[str], Awaitable[None]],
+    ) -> None:
+        self._broker = broker
+        self._store = store
+        self._routing = routing
+        self._operations = operations
+        self._finish_deletion = finish_deletion
+        self._clock = broker.clock
+        self._limits = broker.settings.limits
+        self._topics = TopicRepository(store)
+        self._partitioned = PartitionedTopicRepository(store)
+        self._cached = broker.parts.cached_topics
+        self._cached_topics = TopicRepository(self._cached.store)
+        self._cached_records = PartitionedTopicRepository(self._cached.store)
+        self._incarnations: set[str] = set()
+        self._running_since_ms = 0
+
+    async def scan(self) -> None:
+        """Scan once. Raises MetadataError."""
+        async for name in self._with_policy():
+            if not self._broker.serving or self._broker.parts.site.level() < INACTIVITY:
+                return
+            try:
+                with acting_as(SYSTEM):
+                    await self._check(name)
+            except MagnetarError as error:
+                _log.info("checking whether %s is inactive was postponed: %s", name, error)
+
+    async def _with_policy(self) -> AsyncIterator[TopicName]:
+        """Yield the topics that may have one of the policies, without listing any others."""
+        await self._cached.store.catch_up()
+        async for tenant, namespace in self._cached.namespaces():
+            try:
+                if _is_on(await self._cached.inherited_policies(tenant, namespace)):
+                    names = await self._cached_topics.list(tenant, namespace)
+                else:
+                    names = await self._cached.with_own_policies(tenant, namespace)
+            except MagnetarError as error:
+                _log.info("%s/%s was not checked for inactivity: %s", tenant, namespace, error)
+                continue
+            async for full in in_turns(names):
+                name = TopicName.parse(full)
+                is_internal = is_reserved(name) or name.local.startswith(EXCHANGE_PREFIX)
+                if name.partition < 0 and not is_internal and self._is_mine(full):
+                    yield name
+
+    def _is_mine(self, topic: str) -> bool:
+        broker = self._broker
+        if broker.registry.get(topic) is not None:
+            return True
+        chosen = preferred(topic, broker.directory.all())
+        return chosen is not None and chosen.broker_id == broker.settings.broker_id
+
+    async def _check(self, name: TopicName) -> None:
+        policies = await self._cached.policies(name)
+        if not _is_on(policies):
+            return
+        try:
+            record = await self._cached_records.read(name.full)
+        except NotFound:
+            return
+        await self._follow_brokers()
+        if isinstance(record, PartitionedTopicRecord):
+            await self._check_partitioned(name, record, policies)
+        elif not record.deleting:
+            await self._check_plain(name, record, policies)
+
+    async def _follow_brokers(self) -> None:
+        incarnations = {broker.incarnation for broker in self._broker.directory.all()}
+        if incarnations != self._incarnations:
+            now_ms = self._clock.wall_ms()
+            self._running_since_ms = await running_since_ms(self._store, incarnations, now_ms)
+            self._incarnations = incarnations
+
+    def _is_due(self, key: str, used_ms: int, policies: TopicPolicies) -> bool:
+        """Return whether a subscription, or `WHOLE_TOPIC`, has been unused for long enough."""
+        unused_ms = self._clock.wall_ms() - max(used_ms, self._running_since_ms)
+        if key != WHOLE_TOPIC:
+            return policies.expires_subscriptions and unused_ms >= policies.subscription_expiry_ms
+        if set(policies.clusters) - {self._broker.peers.own_name}:
+            return False
+        return policies.expires_topic and unused_ms >= policies.inactive_topic_ms
+
+    def _due(self, uses: Targets, policies: TopicPolicies) -> list[str]:
+        return [key for key, used_ms in uses.items() if self._is_due(key, used_ms, policies)]
+
+    async def _may_delete(self, record: TopicRecord) -> bool:
+        policies = await self._cached.policies(TopicName.parse(record.name))
+        uses = _stored_uses(record, policies)
+        return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], policies)
+
+    async def _pace(self) -> None:
+        await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
+
+    # --- topics without partitions
+
+    async def _check_plain(
+        self, name: TopicName, record: TopicRecord, policies: TopicPolicies
+    ) -> None:
+        broker = self._broker
+        if broker.registry.get(name.full) is None:
+            if broker.parts.ownership.registration_of(record.owner) is not None:
+                return
+            uses = _stored_uses(record, policies)
+            if uses is not None and not self._due(uses, policies):
+                return
+            await self._pace()
+            if await self._delete_plain(name):
+                return
+        topic = await broker.existing_topic(name.full)
+        for subscription in [*topic.durable_subscriptions()]:
+            topic.refuse_if_closing()
+            if subscription.deleted:
+                continue
+            used_ms = topic.inactivity.last_use_of(subscription)
+            if self._is_due(subscription.name, used_ms, topic.policies):
+                backlog = subscription.backlog_messages
+                await topic.delete_subscription(subscription.name)
+                _log_expired(name, subscription.name, backlog, policies)
+        topic.refuse_if_closing()
+        if WHOLE_TOPIC in self._due(topic.inactivity.last_uses(), topic.policies):
+            await broker.unload(topic)
+            await self._delete_plain(name)
+
+    async def _delete_plain(self, name: TopicName) -> bool:
+        record, version = await self._topics.get(name.full)
+        if record.deleting or not await self._may_delete(record):
+            return False
+        await self._topics.update(replace(record, deleting=True), version)
+        _log_inactive(name)
+        await self._broker.lifecycle.resume_deletion(name)
+        return True
+
+    # --- partitioned topics
+
+    async def _check_partitioned(
+        self, name: TopicName, record: PartitionedTopicRecord, policies: TopicPolicies
+    ) -> None:
+        if record.deleting:
+            if record.expiring:
+                await self._finish_deletion(name.full)
+            return
+        uses: dict[str, int] = {}
+        loaded = []
+        async for partition in self._partitions(record, self._cached_topics):
+            found = _stored_uses(partition, policies)
+            if found is None:
+                found = await self._ask_owner(partition)
+                loaded.append(TopicName.parse(partition.name))
+            uses |= {key: max(used_ms, uses.get(key, 0)) for key, used_ms in found.items()}
+        if not uses:  # no partition was ever used, and one must store the time
+            await self._broker.catalog.obtain(name.with_partition(0), must_exist=True)
+        due = self._due(uses, policies)
+        if WHOLE_TOPIC not in due:
+            for subscription in due:
+                await self._expire_everywhere(record, subscription)
+            return
+        await self._pace()
+        for used in loaded:
+            await self._routing.at_owner(used, lambda owner, full: owner.topics.unload(full))
+        await self._delete_partitioned(name)
+
+    async def _partitions(
+        self, record: PartitionedTopicRecord, topics: TopicRepository
+    ) -> AsyncIterator[TopicRecord]:
+        name = TopicName.parse(record.name)
+        async for number in in_turns(range(record.partitions)):
+            with suppress(NotFound):
+                yield await topics.peek(name.with_partition(number).full)
+
+    async def _ask_owner(self, partition: TopicRecord) -> Targets:
+        if self._broker.parts.ownership.registration_of(partition.owner) is None:
+            await self._pace()
+        await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
+        question = Proposal(kind=OperationKind.EXPIRE_SUBSCRIPTION)
+        prepared = await self._routing.at_owner(
+            TopicName.parse(partition.name),
+            lambda owner, full: owner.operations.prepare(full, question),
+        )
+        return prepared.targets
+
+    async def _expire_everywhere(self, record: PartitionedTopicRecord, subscription: str) -> None:
+        await self._pace()
+        name = TopicName.parse(record.name)
+        policies = await self._cached.policies(name)
+        proposal = Proposal(kind=OperationKind.EXPIRE_SUBSCRIPTION, subscription=subscription)
+        with suppress(ResourceInUse):
+            backlog = await self._operations.run(record, proposal)
+            _log_expired(name, subscription, backlog, policies)
+
+    async def _delete_partitioned(self, name: TopicName) -> None:
+        """Mark the topic, check its partitions, and delete it if no load has removed the mark."""
+        mark = f"{self._broker.random.getrandbits(64):016x}"
+        marked = await self._partitioned.change(
+            name.full, lambda record: record if record.deleting else replace(record, expiring=mark)
+        )
+        verdicts = [
+            await self._may_delete(partition)
+            async for partition in self._partitions(marked, self._topics)
+        ]
+        if marked.deleting or marked.undeleted_partitions or not (verdicts and all(verdicts)):
+            return
+        decided = await self._partitioned.change(
+            name.full, lambda record: replace(record, deleting=True) if record == marked else record
+        )
+        if decided.deleting:
+            _log_inactive(name)
+            await self._broker.catalog.notify_changed(name)
+            await self._finish_deletion(name.full)
+
+
+def _is_on(policies: TopicPolicies) -> bool:
+    return policies.delete_inactive_topics or bool(policies.subscription_expiry_ms)
+
+
+def _stored_uses(record: TopicRecord, policies: TopicPolicies) -> Targets | None:
+    """Return the last uses, or None unless the topic was unloaded under the same policies."""
+    if record.unloaded is None:
+        return None
+    activity = record.unloaded.activity
+    counted = (bool(activity.used_ms), activity.subscriptions is not None)
+    if counted != (policies.expires_topic, policies.expires_subscriptions):
+        return None
+    return last_uses(activity, record, policies)
+
+
+def _log_inactive(name: TopicName) -> None:
+    _log.warning("deleting %s: it is empty and inactive (policy delete_inactive_topics)", name)
+
+
+def _log_expired(name: TopicName, subscription: str, backlog: int, policies: TopicPolicies) -> None:
+    _log.warning(
+        "deleted subscription %r of %s with a backlog of %d messages: it had no consumer for"
+        " %d ms (policy subscription_expiry_ms)",
+        subscription,
+        name,
+        backlog,
+        policies.subscription_expiry_ms,
+    )

@@ -1,0 +1,250 @@
+"""Inactive topics and subscriptions without consumers are deleted, and nothing else is."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.service.administration.expiry import ExpiryScanner
+from broker.service.administration.partitioned_operations import PartitionedOperations
+from broker.service.administration.routed import RoutedTopics
+from broker.settings import BrokerLimits
+from magnetar import Client
+from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
+from metadata import paths
+from metadata.topics import TopicRepository
+from tests.broker.protocols.kafka import raw as kafka
+from tests.broker.protocols.mqtt import raw as mqtt
+from tests.support.cluster import InProcessCluster
+from tests.support.waiting import eventually
+
+HOUR_MS = 3_600_000
+NAMESPACE = "public/default"
+TOPICS = {"delete_inactive_topics": True, "inactive_topic_ms": "10h"}
+CAUGHT_UP = TOPICS | {"inactive_topic_mode": "subscriptions_caught_up"}
+SUBSCRIPTIONS = {"subscription_expiry_ms": "10h"}
+LIMITS = BrokerLimits(topic_scan_loads_per_second=10_000, topic_scan_reads_per_second=100_000)
+
+both_kinds = pytest.mark.parametrize("partitions", [0, 3])
+
+
+class Site(InProcessCluster):
+    def connect(self) -> None:
+        self.client = Client(f"magnetar://{self.brokers['b1'].address}", clock=self.clock)
+        self.admin = self.client.admin
+
+    async def set(self, policies) -> None:
+        await self.admin.policies.set(policies, namespace=NAMESPACE)
+        for node in self.brokers.values():
+            await node.broker.parts.metadata_cache.catch_up()
+            await node.broker.parts.maintenance._follow_policies()
+        await self.scan()
+
+    async def scan(self, *, after_hours: int = 0) -> None:
+        self.clock.wall_offset_ms += after_hours * HOUR_MS
+        for node in [*self.brokers.values()] * 2:
+            await node.broker.topic_scanner.expire()
+
+    async def topics(self) -> list[str]:
+        names = await TopicRepository(self.sessions["b1"]).list("public", "default")
+        return sorted({name.rpartition("/")[2].partition("-partition-")[0] for name in names})
+
+    async def send(self, topic: str, **options) -> None:
+        async with self.client.create_producer(topic) as producer:
+            await producer.send(b"message", **options)
+
+    def loaded(self) -> list:
+        return [topic for node in self.brokers.values() for topic in node.broker.registry.all()]
+
+
+@pytest.fixture
+async def site():
+    async with Site(brokers=("b1", "b2"), limits=LIMITS, kafka_port=0, mqtt_port=0) as started:
+        started.connect()
+        yield started
+        await started.client.close()
+
+
+async def test_nothing_is_loaded_or_stored_by_default(site):
+    await site.admin.topics.create("t")
+    await site.scan(after_hours=1_000)
+    assert (await site.topics(), site.loaded()) == (["t"], [])
+    with pytest.raises(NotFound):
+        await site.sessions["b1"].get(paths.UPTIME)
+
+
+@both_kinds
+async def test_time_counts_from_the_policy_or_the_last_client_and_survives_unloads(
+    site, partitions, caplog
+):
+    for name in ("idle", "used"):
+        await site.admin.topics.create(name, partitions)
+    await site.scan(after_hours=100)
+    await site.set(TOPICS)
+    await site.admin.topics.unload("idle")
+    await site.scan(after_hours=6)
+    assert not any("idle" in topic.name for topic in site.loaded())
+    await site.admin.topics.stats("idle")
+    await (await site.client.create_producer("used")).close()
+    await site.scan()
+    assert await site.topics() == ["idle", "used"]
+    await site.scan(after_hours=6)
+    assert await site.topics() == ["used"]
+    assert "default/idle: it is empty and inactive" in caplog.text
+
+
+@both_kinds
+async def test_messages_clients_and_subscriptions_keep_a_topic(site, partitions):
+    kept = ["delayed", "producing", "reading", "unread"]
+    for name in (*kept, "subscribed"):
+        await site.admin.topics.create(name, partitions)
+    await site.send("unread")
+    await site.send("delayed", deliver_after=1_000 * 3_600)
+    await site.client.create_producer("producing")
+    await site.client.subscribe("reading-partition-2" if partitions else "reading", "s")
+    await site.admin.subscriptions.create("subscribed", "s")
+    await site.send("subscribed")
+    await site.admin.subscriptions.clear_backlog("subscribed", "s")
+    await site.admin.topics.unload("subscribed")
+    await site.admin.topics.stats("subscribed")
+    for topic in site.loaded():
+        await topic.maintain()
+    await site.set(TOPICS)
+    await site.scan(after_hours=11)
+    assert await site.topics() == sorted([*kept, "subscribed"])
+    await site.set(CAUGHT_UP)
+    assert await site.topics() == kept
+
+
+async def test_queues_groups_sessions_redrives_and_internal_topics_stay(site):
+    await site.stop("b2")
+    node = site.brokers["b1"]
+    await site.admin.queues.create("q")
+    await site.send("dead")
+    await site.admin.subscriptions.create("dead", "redrive")
+    async with mqtt.connected(node.mqtt_address, "sensor", **mqtt.PERSISTENT) as sensor:
+        await sensor.subscribe("a")
+    async with kafka.connected(node.kafka_address) as raw:
+        await raw.create("t")
+        assert not await raw.commit("g", "t", 0)
+    await eventually(lambda: any(hold.name == "g" for at in site.loaded() for hold in at.holds))
+    before = await site.topics()
+    for topic in site.loaded():
+        await node.broker.unload(topic)
+    await site.set(CAUGHT_UP | SUBSCRIPTIONS)
+    await site.scan(after_hours=11)
+    assert set(await site.topics()) >= set(before)
+    assert await site.admin.subscriptions.list("q") == ("queue",)
+    assert await site.admin.subscriptions.list("dead") == ("redrive",)
+
+
+@both_kinds
+async def test_a_publish_after_the_last_check_cancels_the_deletion(site, partitions, monkeypatch):
+    await site.admin.topics.create("t", partitions)
+    await site.set(TOPICS)
+    may_delete = ExpiryScanner._may_delete
+
+    async def then_publish(scanner, record) -> bool:
+        verdict = await may_delete(scanner, record)
+        await site.send(record.name)
+        return verdict
+
+    monkeypatch.setattr(ExpiryScanner, "_may_delete", then_publish)
+    await site.scan(after_hours=11)
+    assert (await site.admin.topics.stats("t")).messages == 1
+
+
+async def test_an_interrupted_deletion_accepts_no_message_and_is_finished(site, monkeypatch):
+    await site.admin.topics.create("t", 3)
+    await site.admin.subscriptions.create("t", "s")
+    await site.set(CAUGHT_UP)
+
+    async def fail(*_) -> None:
+        raise ConnectionFailed("the broker has crashed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(RoutedTopics, "finish_deletion", fail)
+        await site.scan(after_hours=11)
+    with pytest.raises(TopicNotFound):
+        await site.send("t-partition-1")
+    await site.scan()
+    assert await site.topics() == []
+
+
+@both_kinds
+async def test_a_subscription_expires_unless_a_partition_has_a_consumer(site, partitions, caplog):
+    await site.admin.topics.create("t", partitions)
+    for name in ("gone", "partly", "recent"):
+        await site.admin.subscriptions.create("t", name)
+    await site.send("t")
+    await site.set(SUBSCRIPTIONS)
+    await site.admin.topics.unload("t")
+    await site.scan(after_hours=6)
+    assert not site.loaded()
+    await (await site.client.subscribe("t", "recent")).close()
+    await site.client.subscribe("t-partition-1" if partitions else "t", "partly")
+    await site.scan(after_hours=6)
+    assert await site.admin.subscriptions.list("t") == ("partly", "recent")
+    assert "'gone' of persistent://public/default/t with a backlog of 1 " in caplog.text
+    await site.scan(after_hours=11)
+    if partitions:
+        await site.admin.topics.grow("t", partitions + 1)
+    await site.send("t")
+    assert await site.admin.subscriptions.list("t") == ("partly",)
+    assert (await site.admin.subscriptions.stats("t", "partly")).backlog_messages == 2
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+async def test_a_consumer_cancels_an_expiry_that_has_begun(site, monkeypatch, is_prepared):
+    await site.admin.topics.create("t", 3)
+    await site.admin.subscriptions.create("t", "s")
+    await site.send("t-partition-2")
+    await site.set(SUBSCRIPTIONS)
+    method = "_plan" if is_prepared else "_lock"
+    original = getattr(PartitionedOperations, method)
+    consumers = []
+
+    async def with_consumer(*arguments):
+        plan = await original(*arguments) if is_prepared else None
+        await site.admin.topics.unload("t")
+        consumers.append(await site.client.subscribe("t-partition-0", "s"))
+        return plan or await original(*arguments)
+
+    monkeypatch.setattr(PartitionedOperations, method, with_consumer)
+    await site.scan(after_hours=11)
+    assert len(consumers) == 1
+    assert (await site.admin.subscriptions.stats("t", "s")).backlog_messages == 1
+
+
+@pytest.mark.parametrize("interruption", ["outage", "suspension"])
+async def test_time_starts_again(site, interruption):
+    for name in ("empty", "t"):
+        await site.admin.topics.create(name)
+    await site.admin.subscriptions.create("t", "s")
+    await site.set(TOPICS | SUBSCRIPTIONS)
+    for name in ("empty", "t"):
+        await site.admin.topics.unload(name)
+    if interruption == "outage":
+        await site.client.close()
+        for name in ("b1", "b2"):
+            await site.kill(name)
+        await site.start_broker("b1")
+        site.connect()
+        await site.scan(after_hours=100)
+    else:
+        await site.set({"expiry_suspended": True})
+        await site.scan(after_hours=100)
+        await site.set({"expiry_suspended": None})
+    await site.scan(after_hours=6)
+    assert await site.topics() == ["empty", "t"]
+    assert await site.admin.subscriptions.list("t") == ("s",)
+    await site.scan(after_hours=6)
+    assert await site.topics() == ["t"]
+    assert not await site.admin.subscriptions.list("t")
+
+
+async def test_nothing_expires_beside_an_older_broker(site, monkeypatch):
+    monkeypatch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 13)
+    await site.admin.topics.create("t")
+    await site.set(TOPICS)
+    await site.scan(after_hours=11)
+    assert await site.topics() == ["t"]
