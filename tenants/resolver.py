@@ -74,15 +74,16 @@ class PolicyResolver:
             lambda own, **changes: self._defaults.overlay(changes, own)
         )
 
-    async def resolve(self, topic: TopicName) -> TopicPolicies:
+    async def resolve(self, topic: TopicName, *, has_own: bool = True) -> TopicPolicies:
         """Return the effective policies of a topic or partition.
 
+        If `has_own` is false, the caller knows that the topic has no policies of its own.
         Raises NamespaceNotFound, PolicyError for an invalid stored value, or a metadata store
         error.
         """
         inherited = await self.stored_for_namespace(topic.tenant, topic.namespace)
         # A topic that is not persistent has no record.
-        own = await self._topic_level(topic.base.full) if topic.persistent else {}
+        own = await self._topic_level(topic.base.full) if topic.persistent and has_own else {}
         if not topic.persistent:  # no backup has its messages
             inherited.pop(EXPIRY_SUSPENDED, None)
         try:

@@ -65,7 +65,7 @@ class CachedTopics:
         try:
             await self.store.get(paths.topic_policies(name.base.full))
         except NotFound:
-            return await self.inherited_policies(name.tenant, name.namespace)
+            return await self._resolver.resolve(name, has_own=False)
         return await self._resolver.resolve(name)
 
 
