@@ -176,7 +176,8 @@ class Topic:
         self.closed = False
         self.successor: BrokerRegistration | None = None
         """The broker to which `close` hands the topic over."""
-        self.loaded_s = self.last_used_s = clock.monotonic_s()
+        self.loaded_s = clock.monotonic_s()
+        self.last_used_s: float = self.loaded_s
         self.inactivity = Inactivity(self, clock, context.level)
 
     async def load(self) -> None:

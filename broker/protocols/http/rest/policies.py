@@ -70,7 +70,10 @@ class Expiration(Model):
     subscription_expiration_time: Count
 
 
-_TOPIC_QUERIES: Final = {TTL.path: Ttl, SUBSCRIPTION_EXPIRY.path: Expiration}
+_TOPIC_QUERIES: Final[dict[str | None, type[Model]]] = {
+    TTL.path: Ttl,
+    SUBSCRIPTION_EXPIRY.path: Expiration,
+}
 """The policies whose value is a query parameter in a topic's route."""
 
 
