@@ -23,6 +23,7 @@ Modules, in reading order:
 - `stats`, `merging`: statistics, and their sums over partitions
 - `placement`: the bookies that store each fragment of a topic's ledgers
 - `stored_messages`: reads messages without consuming them
+- `backlog_analysis`: counts the messages of a backlog that its filter accepts
 - `search`: finds messages by key, content or expression
 - `trace`: reports the state of one message
 - `diagnosis`: finds the problems of the cluster, for `magnetar doctor`

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from magnetar.admin.backlog_values import BacklogAnalysis
 from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, RetainedPage
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
@@ -81,6 +82,11 @@ class SubscriptionOperations(Protocol):
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
         """Acknowledge the messages older than `older_than_ms`, and return their number."""
+
+    async def analyze_backlog(
+        self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
+    ) -> BacklogAnalysis:
+        """Read a limited part of one partition's backlog, and count what the filter accepts."""
 
     async def peek(
         self,

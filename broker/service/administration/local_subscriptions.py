@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from broker.api.requests import OpenConsumer
 from broker.schemas.decoding import PayloadDecoder
+from broker.service.administration.backlog_analysis import analyze_backlog
 from broker.service.administration.clearing import clearing_targets, skip_to
 from broker.service.administration.clients.privacy import (
     may_see_clients,
@@ -22,6 +23,7 @@ from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.backlog import expire_messages, skip_messages
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from magnetar.admin.backlog_values import BacklogAnalysis
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.concurrency.shielded import shielded
 from magnetar.enums import InitialPosition
@@ -216,6 +218,14 @@ class LocalSubscriptions:
     ) -> int:
         _, selected = await self._select(topic, subscription, member)
         return await _sum_over(selected, lambda one: expire_messages(one, older_than_ms))
+
+    async def analyze_backlog(
+        self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
+    ) -> BacklogAnalysis:
+        owner, selected = await self._select(topic, subscription, member)
+        slowest = max(selected, key=lambda found: found.backlog_messages)
+        position = None if start is None else position_of(start, TopicName.parse(topic))
+        return await analyze_backlog(owner, slowest, position)
 
     async def peek(
         self,

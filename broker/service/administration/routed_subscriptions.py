@@ -12,9 +12,10 @@ from broker.service.administration.places import place_of
 from broker.service.administration.routing import Routing
 from broker.service.administration.subscribing import Subscribing
 from broker.topic.state.subscription_name import SEPARATOR
+from magnetar.admin.backlog_values import BacklogAnalysis
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, SubscriptionNotFound
+from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from metadata.operations import OperationKind
@@ -183,6 +184,22 @@ class RoutedSubscriptions:
                     name, subscription, older_than_ms, member=member
                 ),
             )
+        )
+
+    async def analyze_backlog(
+        self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
+    ) -> BacklogAnalysis:
+        names = await self._routing.names(topic)
+        if len(names) > 1:
+            raise NotSupported(
+                f"a backlog is analyzed in one partition, but {topic} has {len(names)}; name one,"
+                f" such as {names[0].full}"
+            )
+        return await self._routing.at_owner(
+            names[0],
+            lambda owner, name: owner.subscriptions.analyze_backlog(
+                name, subscription, member=member, start=start
+            ),
         )
 
     async def peek(

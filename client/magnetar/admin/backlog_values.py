@@ -1,10 +1,11 @@
-"""The list of subscriptions by backlog."""
+"""The list of subscriptions by backlog, and the analysis of one backlog."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
 from magnetar.admin.pages import PageInfo
+from magnetar.message_id import MessageId
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,3 +42,28 @@ class BacklogList:
 
     subscriptions: tuple[SubscriptionBacklog, ...] = ()
     page: PageInfo = field(default_factory=PageInfo)
+
+
+@dataclass(frozen=True, slots=True)
+class BacklogAnalysis:
+    """What a broker has counted by reading a subscription's backlog in one partition.
+
+    Attributes:
+        entries: The entries (batches) that have an unacknowledged message.
+        messages: Their unacknowledged messages, without those of aborted transactions.
+        accepted_entries: The entries in which the subscription's filter accepts such a message.
+        accepted_messages: The messages that the filter accepts.
+        scheduled_messages: The delayed messages that are not due yet. 0 unless `is_complete`.
+        first_id: The first counted entry, or None.
+        last_id: The last counted entry, or None. At a limit, it is the last entry that was read.
+        is_complete: False if the broker reached a limit before the end of the backlog.
+    """
+
+    entries: int = 0
+    messages: int = 0
+    accepted_entries: int = 0
+    accepted_messages: int = 0
+    scheduled_messages: int = 0
+    first_id: MessageId | None = None
+    last_id: MessageId | None = None
+    is_complete: bool = False

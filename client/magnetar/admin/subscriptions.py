@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from magnetar.admin.backlog_values import BacklogList
+from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList
 from magnetar.admin.codec import id_message, id_of, page_message, read, where_message
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
@@ -302,6 +302,37 @@ class Subscriptions:
             member=member,
         )
         return (await invoke(self._transport, "ExpireMessages", request, pb.CountReply)).count
+
+    async def analyze_backlog(
+        self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
+    ) -> BacklogAnalysis:
+        """Read a backlog, and count the messages that the subscription's filter accepts.
+
+        One call reads at most 10,000 entries or 64 MiB, and filters about 100,000 messages.
+
+        Args:
+            topic: The name of a partition, or of a topic without partitions.
+            subscription: The subscription's name.
+            member: For a broadcast subscription, one consumer's name. Empty means the slowest.
+            start: An id in the first entry to read. None means the start of the backlog.
+
+        Returns:
+            The counts, and whether they cover the whole backlog.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
+            InvalidArgument: `start` belongs to another topic.
+            NotSupported: The topic has several partitions, or the broker runs an older release.
+        """
+        request = pb.AnalyzeBacklogRequest(
+            topic=full(topic),
+            subscription=subscription,
+            member=member,
+            start=None if start is None else id_message(start),
+        )
+        reply = await invoke(self._transport, "AnalyzeBacklog", request, pb.AnalyzeBacklogReply)
+        return read(BacklogAnalysis, reply)
 
     async def peek(
         self,

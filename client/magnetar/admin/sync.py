@@ -222,6 +222,7 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
     clear_backlog = _blocking(AsyncSubscriptions.clear_backlog)
     expire = _blocking(AsyncSubscriptions.expire)
     peek = _blocking(AsyncSubscriptions.peek)
+    analyze_backlog = _blocking(AsyncSubscriptions.analyze_backlog)
 
 
 class Groups(_Blocking[AsyncGroups]):

@@ -6518,6 +6518,89 @@ class PeekMessagesReply(_message.Message):
 Global___PeekMessagesReply: _TypeAlias = PeekMessagesReply  # noqa: Y015
 
 @_typing.final
+class AnalyzeBacklogRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    START_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    subscription: _builtins.str
+    member: _builtins.str
+    """Without it, a broadcast group's slowest member is analyzed."""
+    @_builtins.property
+    def start(self) -> Global___MessageIdData:
+        """The first entry to read. By default, the start of the backlog."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        subscription: _builtins.str = ...,
+        member: _builtins.str = ...,
+        start: Global___MessageIdData | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["start", b"start"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "member", b"member", "start", b"start", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnalyzeBacklogRequest: _TypeAlias = AnalyzeBacklogRequest  # noqa: Y015
+
+@_typing.final
+class AnalyzeBacklogReply(_message.Message):
+    """The fields are those of `BacklogAnalysis` in magnetar.admin.backlog_values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    MESSAGES_FIELD_NUMBER: _builtins.int
+    ACCEPTED_ENTRIES_FIELD_NUMBER: _builtins.int
+    ACCEPTED_MESSAGES_FIELD_NUMBER: _builtins.int
+    SCHEDULED_MESSAGES_FIELD_NUMBER: _builtins.int
+    FIRST_ID_FIELD_NUMBER: _builtins.int
+    LAST_ID_FIELD_NUMBER: _builtins.int
+    IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    entries: _builtins.int
+    messages: _builtins.int
+    accepted_entries: _builtins.int
+    accepted_messages: _builtins.int
+    scheduled_messages: _builtins.int
+    is_complete: _builtins.bool
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def first_id(self) -> Global___MessageIdData: ...
+    @_builtins.property
+    def last_id(self) -> Global___MessageIdData: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        entries: _builtins.int = ...,
+        messages: _builtins.int = ...,
+        accepted_entries: _builtins.int = ...,
+        accepted_messages: _builtins.int = ...,
+        scheduled_messages: _builtins.int = ...,
+        first_id: Global___MessageIdData | None = ...,
+        last_id: Global___MessageIdData | None = ...,
+        is_complete: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "first_id", b"first_id", "last_id", b"last_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_entries", b"accepted_entries", "accepted_messages", b"accepted_messages", "entries", b"entries", "error", b"error", "first_id", b"first_id", "is_complete", b"is_complete", "last_id", b"last_id", "messages", b"messages", "scheduled_messages", b"scheduled_messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnalyzeBacklogReply: _TypeAlias = AnalyzeBacklogReply  # noqa: Y015
+
+@_typing.final
 class GetMessageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

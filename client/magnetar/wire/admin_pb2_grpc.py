@@ -484,6 +484,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.FromString,
                 _registered_method=True)
+        self.AnalyzeBacklog = channel.unary_unary(
+                '/magnetar.v1.Admin/AnalyzeBacklog',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogReply.FromString,
+                _registered_method=True)
         self.PrepareOperation = channel.unary_unary(
                 '/magnetar.v1.Admin/PrepareOperation',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PrepareOperationRequest.SerializeToString,
@@ -1505,6 +1510,13 @@ class AdminServicer(object):
 
     def PeekMessages(self, request, context):
         """Returns the next unacknowledged messages without consuming them.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AnalyzeBacklog(self, request, context):
+        """Reads a limited part of one partition's backlog, and counts what the filter accepts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2549,6 +2561,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.PeekMessages,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.SerializeToString,
+            ),
+            'AnalyzeBacklog': grpc.unary_unary_rpc_method_handler(
+                    servicer.AnalyzeBacklog,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogReply.SerializeToString,
             ),
             'PrepareOperation': grpc.unary_unary_rpc_method_handler(
                     servicer.PrepareOperation,
@@ -5431,6 +5448,33 @@ class Admin(object):
             '/magnetar.v1.Admin/PeekMessages',
             magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.PeekMessagesReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AnalyzeBacklog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/AnalyzeBacklog',
+            magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.AnalyzeBacklogReply.FromString,
             options,
             channel_credentials,
             insecure,

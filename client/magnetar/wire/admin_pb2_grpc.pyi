@@ -157,6 +157,8 @@ class AdminStub:
     """Acknowledges old messages without consuming them, and returns their number."""
     PeekMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]
     """Returns the next unacknowledged messages without consuming them."""
+    AnalyzeBacklog: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AnalyzeBacklogRequest, _admin_pb2.AnalyzeBacklogReply]
+    """Reads a limited part of one partition's backlog, and counts what the filter accepts."""
     PrepareOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PrepareOperationRequest, _admin_pb2.PrepareOperationReply]
     """Between brokers. Asks a partition's owner to check an operation on a partitioned topic."""
     ApplyOperation: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]
@@ -421,6 +423,8 @@ class AdminAsyncStub(AdminStub):
     """Acknowledges old messages without consuming them, and returns their number."""
     PeekMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]  # type: ignore[assignment]
     """Returns the next unacknowledged messages without consuming them."""
+    AnalyzeBacklog: _aio.UnaryUnaryMultiCallable[_admin_pb2.AnalyzeBacklogRequest, _admin_pb2.AnalyzeBacklogReply]  # type: ignore[assignment]
+    """Reads a limited part of one partition's backlog, and counts what the filter accepts."""
     PrepareOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.PrepareOperationRequest, _admin_pb2.PrepareOperationReply]  # type: ignore[assignment]
     """Between brokers. Asks a partition's owner to check an operation on a partitioned topic."""
     ApplyOperation: _aio.UnaryUnaryMultiCallable[_admin_pb2.ApplyOperationRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
@@ -1222,6 +1226,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.PeekMessagesReply, _abc.Awaitable[_admin_pb2.PeekMessagesReply]]:
         """Returns the next unacknowledged messages without consuming them."""
+
+    @_abc_1.abstractmethod
+    def AnalyzeBacklog(
+        self,
+        request: _admin_pb2.AnalyzeBacklogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.AnalyzeBacklogReply, _abc.Awaitable[_admin_pb2.AnalyzeBacklogReply]]:
+        """Reads a limited part of one partition's backlog, and counts what the filter accepts."""
 
     @_abc_1.abstractmethod
     def PrepareOperation(

@@ -14,13 +14,14 @@ from broker.protocols.http.rest.models import (
     Model,
     NewSubscription,
     Page,
+    Position,
     ResetPosition,
 )
 from broker.protocols.http.rest.paging import Listed, ScopedQuery, page_of
 from broker.protocols.http.rest.route import BYTES, Call, RouteTable
 from broker.service.administration.interface import SubscriptionOperations
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
-from magnetar.admin.backlog_values import BacklogList
+from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
 from magnetar.message_id import MessageId
@@ -35,6 +36,23 @@ class Replicated(Model):
     """Whether to replicate the subscription's acknowledgements to the topic's other clusters."""
 
     replicated: bool = False
+
+
+class AnalyzedBacklog(Model):
+    """The counts of a backlog. `aborted` means that a limit ended them at `lastMessageId`."""
+
+    entries: int
+    messages: int
+    marker_messages: int
+    filter_accepted_entries: int
+    filter_accepted_messages: int
+    filter_rejected_entries: int
+    filter_rejected_messages: int
+    filter_rescheduled_entries: int
+    filter_rescheduled_messages: int
+    aborted: bool
+    first_message_id: str | None = None
+    last_message_id: str | None = None
 
 
 def _of(call: Call) -> SubscriptionOperations:
@@ -165,6 +183,44 @@ async def _peek(call: Call) -> web.Response:
             f" {call.path['subscription']} on {call.topic}"
         )
     return message_response(found[number - 1])
+
+
+@ROUTES.add(
+    "POST",
+    f"{SUBSCRIPTION}/analyzeBacklog",
+    "subscriptions.peek",
+    body=Position | None,
+    is_audited=False,
+)
+async def _analyze(call: Call) -> AnalyzedBacklog:
+    """Count the messages of a backlog that the filter accepts, optionally from a position on."""
+    name = call.path["subscription"]
+    start = None if call.body is None else place_of(call.body, call.topic)
+    if start is InitialPosition.Latest:
+        await _of(call).stats(call.topic, name)  # it must exist
+        found = BacklogAnalysis(is_complete=True)
+    else:
+        found = await _of(call).analyze_backlog(
+            call.topic, name, start=start if isinstance(start, MessageId) else None
+        )
+    return AnalyzedBacklog(
+        entries=found.entries + found.scheduled_messages,
+        messages=found.messages + found.scheduled_messages,
+        marker_messages=0,
+        filter_accepted_entries=found.accepted_entries + found.scheduled_messages,
+        filter_accepted_messages=found.accepted_messages + found.scheduled_messages,
+        filter_rejected_entries=found.entries - found.accepted_entries,
+        filter_rejected_messages=found.messages - found.accepted_messages,
+        filter_rescheduled_entries=0,
+        filter_rescheduled_messages=0,
+        aborted=not found.is_complete,
+        first_message_id=_entry_text(found.first_id),
+        last_message_id=_entry_text(found.last_id),
+    )
+
+
+def _entry_text(message_id: MessageId | None) -> str | None:
+    return None if message_id is None else f"{message_id.ledger_id}:{message_id.entry_id}"
 
 
 @ROUTES.add("GET", "/admin/v2/backlogs", "cluster.diagnose", query=ScopedQuery)

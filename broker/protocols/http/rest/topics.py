@@ -80,6 +80,13 @@ class InBatch(Model):
     batch_index: int = Field(0, ge=0, le=2**31 - 1)
 
 
+class Examined(Model):
+    """Selects an entry by counting from one end of the topic. A position below 1 means 1."""
+
+    initial_position: Literal["earliest", "latest"] = "latest"
+    message_position: int = 1
+
+
 class EachPartition(Details):
     """Whether to include the statistics of each partition."""
 
@@ -366,6 +373,29 @@ async def _message_id_at(call: Call) -> Position:
     """Get the id of the message at an offset, in the form that resetcursor takes."""
     messages = call.administration.topics.messages
     return position_of(await messages.id_at(call.topic, call.path["offset"]))
+
+
+@ROUTES.add(
+    "GET", f"{TOPIC}/examinemessage", "messages.get", response=bytes, media=BYTES, query=Examined
+)
+async def _examine(call: Call) -> web.Response:
+    """Get the first message of the Nth entry from the start or the end of a topic."""
+    await _refuse_partitioned(call)
+    ledgers = (await call.administration.topics.topics.stats(call.topic)).ledgers
+    entries = sum(ledger.entries for ledger in ledgers)
+    if not entries:
+        raise InvalidArgument(f"cannot examine {call.topic}: it stores no messages")
+    number = max(call.query.message_position, 1)
+    is_from_start = call.query.initial_position == "earliest"
+    entry_id = min(number, entries) - 1 if is_from_start else entries - number
+    for ledger in ledgers:
+        if 0 <= entry_id < ledger.entries:
+            place = MessageId(TopicName.parse(call.topic).partition, ledger.ledger_id, entry_id, 0)
+            return message_response(
+                await call.administration.topics.messages.get(call.topic, place)
+            )
+        entry_id -= ledger.entries
+    raise MessageNotFound(f"position {number} is out of range: {call.topic} has {entries} entries")
 
 
 @ROUTES.add("PUT", f"{TOPIC}/unload", "topics.unload")

@@ -232,6 +232,17 @@ class TopicCalls:
             request.topic, request.subscription, request.older_than_ms, member=request.member
         )
 
+    async def AnalyzeBacklog(
+        self, request: pb.AnalyzeBacklogRequest, reply: pb.AnalyzeBacklogReply
+    ) -> None:
+        found = await self._for(request).subscriptions.analyze_backlog(
+            request.topic,
+            request.subscription,
+            member=request.member,
+            start=id_of(request.start) if request.HasField("start") else None,
+        )
+        fill(reply, found)
+
     async def PeekMessages(
         self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
     ) -> None:
