@@ -171,13 +171,15 @@ class Broker:
             name, unreachable_address, create=create, must_exist=must_exist, load=load, wait=wait
         )
 
-    async def lookup_with_probe(self, principal: Principal, topic: str) -> LookupResult:
+    async def lookup_with_probe(
+        self, principal: Principal, topic: str, *, must_exist: bool = False
+    ) -> LookupResult:
         """Look a topic up for a client that cannot report an unreachable owner.
 
         If the owner refuses connections, the topic is taken over as after such a report.
         """
         asked_s = self.clock.monotonic_s()
-        found = await self.lookup(principal, topic)
+        found = await self.lookup(principal, topic, must_exist=must_exist)
         if found.owner_address == str(self.address):
             return found
         owner = broker_at(self.directory.all(), found.owner_address)
@@ -186,7 +188,7 @@ class Broker:
             owner, probe=True, since_s=asked_s
         ):
             return found
-        return await self.lookup(principal, topic, found.owner_address)
+        return await self.lookup(principal, topic, found.owner_address, must_exist=must_exist)
 
     async def owner_address(self, principal: Principal, topic: str) -> Address | None:
         """Return the address of the topic's owner, or None if this broker serves the topic."""

@@ -75,10 +75,11 @@ class Lookups:
             address = await self._broker.transactions.pulsar_endpoint(principal)
         else:
             try:
-                address = (await self._broker.lookup_with_probe(principal, topic)).owner_address
+                found = await self._broker.lookup_with_probe(principal, topic, must_exist=True)
+                address = found.owner_address
             except (InvalidTopicName, TopicNotFound):
                 # A watcher looks up its pattern as if it were a topic, and any broker can serve it.
-                # A producer or consumer gets the error when it opens.
+                # A producer or consumer creates the topic, or gets the error, when it opens.
                 address = str(self._broker.address)
         brokers = self._broker.directory.all()
         owner = broker_at(brokers, address)

@@ -317,6 +317,7 @@ async def test_a_broker_without_the_port_is_named_by_lookups_and_the_doctor():
         await eventually(is_diagnosed)
         with pytest.raises(Refused, match=f"{other.address}, does not serve Pulsar"):
             for number in range(50):
+                await client.request("get_partitions", "partitions", topic=f"t{number}")
                 await client.request("lookup", "lookup_result", topic=f"t{number}")
 
 

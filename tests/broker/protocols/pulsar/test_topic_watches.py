@@ -53,6 +53,13 @@ async def test_a_watcher_learns_of_new_grown_and_deleted_topics():
         assert node.broker.parts.topic_watches.watchers == 0
 
 
+async def test_the_lookup_of_a_pattern_creates_no_topic():
+    async with broker() as (node, _), connected(node.pulsar_address) as raw:
+        assert (await raw.request("lookup", "lookup_result", topic=f"{IN}a-.*")).url
+
+        assert not (await watch(raw, f"{IN}a-.*")).topics
+
+
 async def test_the_client_is_made_to_evaluate_a_pattern_with_look_around():
     pattern = f"{IN}(?!.*-DLQ).*"
     async with broker() as (node, sdk):
