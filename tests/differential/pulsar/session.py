@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import count
@@ -60,6 +61,7 @@ class Session:
         self.schema = self.java.constant("Schema", "STRING")
         self.client: Remote | None = None
         self.hint: Observation = None
+        self.started_s = time.monotonic()
         self.numbers = count()
         self.partitions = 0
         self.log: list[Sent] = []

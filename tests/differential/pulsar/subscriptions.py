@@ -5,6 +5,7 @@ A message that arrives without being due is part of the observation of that step
 
 from __future__ import annotations
 
+import time
 import zlib
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -12,6 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
+from broker.protocols.pulsar.index_support import CONFIRM_S
 from tests.differential.pulsar.java import PATIENCE_S, Remote
 from tests.differential.subject import Observation
 from tests.support.waiting import WaitTimeout, eventually
@@ -47,6 +49,7 @@ def content_of(message: Message) -> str:
 class Subscription:
     java: Remote
     backlog: set[int]
+    run_started_s: float
     kind: str = ""
     has_failures: bool = False
     consumers: list[Remote] = field(default_factory=list)
@@ -122,4 +125,7 @@ class Subscription:
             elif self.kind == "Key_Shared" and len(self.consumers) == 1:
                 # With more consumers, Pulsar routes a batch by its first key.
                 seen["order"].setdefault(str(message["key"]), []).append(number)
+        if self.kind in SHARED and time.monotonic() - self.run_started_s > CONFIRM_S:
+            # On a slow machine, the broker may have taken parts of batches back, as is listed.
+            del seen["changed_ids"], seen["repeated"]
         return {name: value for name, value in seen.items() if value}

@@ -73,7 +73,9 @@ async def subscribe(
 ) -> None:
     """Replace the consumers of a subscription."""
     backlog = set(range(len(session.log) if at == "Earliest" else 0))
-    subscription = session.subscriptions.setdefault(name, Subscription(session.java, backlog))
+    subscription = session.subscriptions.setdefault(
+        name, Subscription(session.java, backlog, session.started_s)
+    )
     await subscription.close()
     if kind == "Key_Shared" and subscription.has_failures:  # they would hold their keys
         kind = "Shared"

@@ -198,7 +198,7 @@ async def compact(session: Session, form: str, changes: list[str], later: int) -
     producer = await session.producer(topic, form=form).create()
     messages = [
         producer.newMessage().key(change[-1]).value(None if "-" in change else f"v{number}")
-        for number, change in enumerate(changes)
+        for number, change in enumerate([*changes, "z"])
     ]
     await session.send(producer, messages)
     await session.compact(topic)
