@@ -7,6 +7,7 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `admin`: `magnetar admin`.
 - `operating`: the commands that run, secure and check servers.
 - `resources`: `magnetar export` and `magnetar apply`.
+- `from_kafka`: `magnetar from-kafka`, which checks a move from Kafka.
 - `contexts`: `magnetar context`, which saves a cluster's URL and credentials under a name.
 - `saved_contexts`: reads and writes the file of saved contexts, and applies the chosen one.
 - `credentials`: the global authentication options.

@@ -15,6 +15,7 @@ from magnetar import __version__, errors
 from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
+from magnetar.cli.from_kafka import commands as from_kafka
 from magnetar.cli.help_pages import TaskGroup, prepare_help
 from magnetar.cli.messaging import (
     consume,
@@ -85,7 +86,7 @@ class Commands(TaskGroup):
         "Try it on this machine": ("standalone", "local"),
         "Send and receive": ("produce", "consume", "pull", "request", "worker", "exchanges"),
         "Look at messages": ("read", "search", "trace", "dlq"),
-        "Administer": ("admin", "export", "apply", "context"),
+        "Administer": ("admin", "export", "apply", "context", "from-kafka"),
         "Check and measure": ("doctor", "perf", "fsck", "ledger", "bookie scan"),
         "Run servers": ("broker", "bookie", "metadata", "cluster", "config"),
         "Create credentials": ("token", "users"),
@@ -222,6 +223,7 @@ app.add_typer(backup.app, name="backup")
 app.add_typer(admin.app, name="admin")
 app.add_typer(config.app, name="config")
 app.add_typer(contexts.app, name="context")
+app.add_typer(from_kafka.app, name="from-kafka")
 app.add_typer(token.app, name="token")
 app.add_typer(users.app, name="users")
 app.add_typer(local.app, name="local")

@@ -19,6 +19,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from bench.peers.servers import kafka
 from bench.peers.servers.java import java
 from server.local.commands import ROOT
+from server.local.process_cluster import ProcessCluster
 from tests.interop.kafka_clients.programs import mirror_jars, tool_jars
 
 pytestmark = pytest.mark.timeout(900)
@@ -26,9 +27,11 @@ pytestmark = pytest.mark.timeout(900)
 PAGE = ROOT / "docs" / "operating" / "from_kafka.md"
 WAIT_S = 240
 TOPICS = {
-    "orders": (3, {"retention.ms": "864000000", "max.message.bytes": "2000000"}),
-    "prices": (1, {"cleanup.policy": "compact"}),
+    "orders": (3, {"retention.ms": "864000000", "message.timestamp.type": "LogAppendTime"}),
+    "prices": (1, {"cleanup.policy": "compact", "max.message.bytes": "2000000"}),
 }
+COPY, CHECK, SWITCH, CLEAN = re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.S | re.M)
+QUORUMS = {"ensemble_size": "3", "write_quorum": "3", "ack_quorum": "2"}
 ORDERS = [("orders", index) for index in range(3)]
 PARTITIONS = [*ORDERS, ("prices", 0)]
 
@@ -37,7 +40,7 @@ PARTITIONS = [*ORDERS, ("prices", 0)]
 def source(deployment, tmp_path_factory):
     if deployment == "kafka":
         pytest.skip("the page is about Magnetar")
-    settings = {"transaction.state.log.num.partitions": 1}
+    settings = {"transaction.state.log.num.partitions": 1, "log.retention.hours": 2160}
     with kafka.running(tmp_path_factory.mktemp("source"), settings) as systems:
         yield systems[0].address
 
@@ -47,7 +50,6 @@ def shell(source, servers, tmp_path):
     """Runs a block of the page. Maven has no scripts, so those here start the same classes."""
     for script, jars, main in (
         ("connect-mirror-maker.sh", mirror_jars(), "connect.mirror.MirrorMaker"),
-        ("kafka-consumer-groups.sh", tool_jars(), "tools.consumer.group.ConsumerGroupCommand"),
         ("kafka-topics.sh", tool_jars(), "tools.TopicCommand"),
     ):
         command = [
@@ -61,10 +63,10 @@ def shell(source, servers, tmp_path):
     options = {"cwd": tmp_path, "env": variables, "text": True, "start_new_session": True}
     shells = []
 
-    def run(block: str) -> str:
+    def run(block: str, status: int = 0) -> str:
         shells.append(subprocess.Popen(["bash", "-euc", block], stdout=subprocess.PIPE, **options))
         output = shells[-1].communicate(timeout=WAIT_S)[0]
-        assert shells[-1].returncode == 0, output
+        assert shells[-1].returncode == status, output
         return output
 
     yield run
@@ -107,7 +109,7 @@ def read_to_end(servers: str, group: str) -> dict[tuple[str, int], list[tuple]]:
                 assert one.error().code() == KafkaError._PARTITION_EOF
                 ended.add((one.topic(), one.partition()))
             else:
-                record = int(one.value()), one.key(), one.headers(), one.timestamp()
+                record = int(one.value()), one.key(), one.headers(), one.timestamp()[1]
                 found[one.topic(), one.partition()].append(record)
     return found
 
@@ -117,7 +119,6 @@ def numbers_in(found: dict) -> list[list[int]]:
 
 
 def test_groups_continue_in_magnetar_where_they_were(source, servers, shell):
-    copy, wait, switch, clean = re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.S | re.M)
     old, new = (
         AdminClient({"bootstrap.servers": one, "log_level": 0}) for one in (source, servers)
     )
@@ -131,29 +132,74 @@ def test_groups_continue_in_magnetar_where_they_were(source, servers, shell):
     produce(source, range(9_000, 9_010), abort=True, **{"transactional.id": "shop"})
     read_to_end(source, "billing")
 
-    shell(copy)
+    shell(COPY)
     produce(source, range(300, 400))
     read_to_end(source, "audit")
+    shell(CHECK)
     produce(source, range(400, 500), **{"transactional.id": "shop"})
     read_to_end(source, "billing")
-    shell(wait)
-    described = shell(switch)
-    shell(clean)
+    shell(SWITCH)
+    shell(CLEAN)
 
-    assert [row.split()[5] for row in described.splitlines() if row.startswith("billing")] == [
-        "0"
-    ] * 4
     copied = read_to_end(servers, "new")
     assert copied == read_to_end(source, "new")
     assert numbers_in(copied) == [[*range(100, 500)]] * 3 + [[*range(500)]]
     produce(servers, range(500, 510))
     assert numbers_in(read_to_end(servers, "billing")) == [[*range(500, 510)]] * 4
-    for numbers in numbers_in(read_to_end(servers, "audit")):
-        print("the group that was at 400 continued at", numbers[0])
-        assert numbers[0] <= 400 and numbers == [*range(numbers[0], 510)]
+    assert numbers_in(read_to_end(servers, "audit")) == [[*range(400, 510)]] * 4
     topics = new.list_topics(timeout=WAIT_S).topics
     assert not [name for name in topics if name.endswith(".internal")]
     for name, (count, config) in TOPICS.items():
         (configs,) = new.describe_configs([ConfigResource("topic", name)]).values()
-        assert {key: configs.result(WAIT_S)[key].value for key in config} == config
+        expected = {"retention.ms": "7776000000"} | config
+        assert {key: configs.result(WAIT_S)[key].value for key in expected} == expected
         assert len(topics[name].partitions) == count
+
+
+@pytest.mark.parametrize("idempotent", [True, False])
+def test_a_killed_broker_adds_duplicates_only_without_idempotence(
+    source, deployment, shell, tmp_path, idempotent
+):
+    if deployment != "standalone":
+        pytest.skip("the test has its own cluster")
+    topic = f"killed-{idempotent}"
+    old = AdminClient({"bootstrap.servers": source, "log_level": 0})
+    old.create_topics([NewTopic(topic, 1)])[topic].result(WAIT_S)
+    sizes = {"compression.type": "zstd", "message.max.bytes": 4_000_000}
+    producer = Producer({"bootstrap.servers": source, "enable.idempotence": True, **sizes})
+
+    def write(*values: bytes) -> None:
+        for value in values:
+            producer.produce(topic, value)
+        assert producer.flush(WAIT_S) == 0
+
+    def is_on_disk(value: bytes) -> bool:
+        files = (tmp_path / "cluster" / "bookie-1").rglob("log-*")
+        return any(value in file.read_bytes() for file in files)
+
+    with ProcessCluster(tmp_path / "cluster", brokers=1, kafka=True, policies=QUORUMS) as cluster:
+
+        def follow(block: str, status: int = 0) -> str:
+            block = re.sub("orders,? prices", topic, block)
+            return shell(f"MAGNETAR={cluster.kafka_servers}\n{block}", status)
+
+        write(b"larger than MirrorMaker's default " * 60_000)
+        follow(COPY if idempotent else re.sub(".*enable.idempotence.*", "", COPY))
+        follow(CHECK)
+        # While two bookies are paused, a batch is stored but not confirmed.
+        paused = [cluster.children[name] for name in ("bookie-2", "bookie-3")]
+        for bookie in paused:
+            bookie.signal(signal.SIGSTOP)
+        unconfirmed = bytes(range(100, 200))
+        write(unconfirmed)
+        cluster.children["broker-1"].wait_until(lambda: is_on_disk(unconfirmed))
+        cluster.kill("broker-1")
+        for bookie in paused:
+            bookie.signal(signal.SIGCONT)
+        write(*(b"%d" % number for number in range(1_000)))
+        cluster.restart("broker-1")
+
+        if idempotent:
+            assert "equal records: 1,002" in follow(SWITCH)
+        else:
+            assert "has too many records, by 1:" in follow(SWITCH, status=1)
