@@ -7,6 +7,7 @@ import base64
 import hashlib
 import re
 import sys
+from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,13 +15,15 @@ import jwt
 import pulsar
 import pytest
 
+from magnetar import TOMBSTONE, sync
 from magnetar.admin.values import AccessKey
 from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.mqtt.raw import connected
 from tests.broker.protocols.rocketmq.signatures import signing
 from tests.documented_programs import REPOSITORY, run
-from tests.server.standalone import RUN_LIMIT_S, Standalone
+from tests.server.standalone import RUN_LIMIT_S, Standalone, standalone
 
+__all__ = ["standalone"]
 pytestmark = [pytest.mark.extended, pytest.mark.timeout(2 * RUN_LIMIT_S)]
 
 KEY = bytes(range(200, 232))
@@ -37,7 +40,7 @@ def follow(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("MAGNETAR_TOKEN", token_of("admin"))
     Path("pulsar.key").write_bytes(KEY)
-    server = Standalone(tmp_path / "data")
+    server = Standalone(tmp_path / "moved")
 
     def run_page(system: str, protocol: str) -> int:
         access = "--access-control enforce --token-key pulsar.key --superuser admin"
@@ -65,6 +68,33 @@ def test_a_pulsar_consumer_that_moves_last_gets_the_earlier_messages(follow):
         assert client.subscribe(topic, "billing").receive(30_000).data() == b"early"
     finally:
         client.close()
+
+
+def test_a_table_view_has_the_values_of_a_copied_pulsar_topic(follow, standalone, monkeypatch):
+    topic = "shop/orders/prices"
+    new_url = f"pulsar://{LOOPBACK}:{follow('pulsar', 'pulsar')}"
+    port = free_port()
+    standalone.start(f"--pulsar-port={port}")
+    with sync.Client(standalone.url) as old:
+        old.admin.tenants.create("shop")
+        old.admin.namespaces.create("shop/orders")
+        old.admin.topics.create(topic, partitions=2)
+        with old.create_producer(topic) as producer:
+            for key, value in ("apple", b"1"), ("pear", b"2"), ("fig", b"3"), ("apple", b"4"):
+                producer.send(value, partition_key=key)
+            old.admin.topics.compact(topic)
+            producer.send(TOMBSTONE, partition_key="pear")
+    page = (REPOSITORY / "docs/operating/from_pulsar.md").read_text()
+    [program] = re.findall(r"^```python\n(.*?)^```", page, re.S | re.M)
+    monkeypatch.setenv("TOKEN", token_of("billing"))
+
+    command = sys.executable, "-c", program, f"pulsar://{LOOPBACK}:{port}", new_url, topic
+    run(*command, url=standalone.url, limit_s=RUN_LIMIT_S)
+
+    login = pulsar.AuthenticationToken(token_of("billing"))
+    with closing(pulsar.Client(new_url, authentication=login)) as client:
+        view = client.create_table_view(topic)
+        assert [view.get(key) for key in ("apple", "pear", "fig")] == [b"4", None, b"3"]
 
 
 async def test_a_device_keeps_its_password_and_its_own_topics(follow):

@@ -95,7 +95,7 @@ def single_node(folder: Path, *settings: str) -> Iterator[Node]:
     port, http_port = free_port(), free_port()
     lines = f"management.tcp.ip = {LOOPBACK}", f"management.tcp.port = {http_port}", *settings
     with ExitStack() as stack:
-        plugins = "rabbitmq_management,rabbitmq_consistent_hash_exchange"
+        plugins = "rabbitmq_management,rabbitmq_consistent_hash_exchange,rabbitmq_shovel"
         variables = _start_port_mapper(stack, folder, plugins)
         variables["RABBITMQ_SERVER_START_ARGS"] = FREQUENT_CHECKS
         node = _start_node(stack, folder / "node", variables, port, "\n".join(lines))

@@ -3,11 +3,16 @@
 import asyncio
 import json
 import os
+import re
 from base64 import b64encode
 from functools import partial
 from urllib.request import Request, urlopen
 
+import pika
+
+from bench.peers.servers import run_tool
 from bench.peers.servers.rabbitmq import single_node
+from server.local.commands import ROOT
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client
 from tests.broker.service.administration.definitions import installation
@@ -57,3 +62,51 @@ async def test_clients_notice_no_move_in_either_direction(made, tmp_path):
             call(rabbit, "DELETE", f"users/{user}")
         call(rabbit, "POST", "definitions", ours)
         assert installation.behaviour(rabbit.amqp_port) == expected
+
+
+async def test_the_shovel_of_the_manual_forwards_the_backlog_and_later_retries(made, tmp_path):
+    page = (ROOT / "docs/operating/from_rabbitmq.md").read_text()
+    [shovel] = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
+
+    def switch(rabbit, url):
+        management = f"http://guest:guest@127.0.0.1:{rabbit.http_port}"
+        with (
+            pika.BlockingConnection(
+                pika.ConnectionParameters("127.0.0.1", rabbit.amqp_port)
+            ) as old,
+            pika.BlockingConnection(pika.URLParameters(url)) as new,
+        ):
+            publisher = old.channel()
+            publisher.basic_publish("", "work", b"waiting")
+            variables = os.environ | {"RABBITMQ": management, "MAGNETAR": url}
+            run_tool(["bash", "-euc", shovel], variables)
+            deliveries = new.channel().consume("work", auto_ack=True, inactivity_timeout=60)
+            assert next(deliveries)[2] == b"waiting"
+            publisher.basic_publish("", "retry", b"retried")
+            return next(deliveries)
+
+    with single_node(tmp_path) as rabbit:
+        retry = {
+            "x-message-ttl": 100,
+            "x-dead-letter-exchange": "",
+            "x-dead-letter-routing-key": "work",
+        }
+        for name, arguments in ("work", {"x-queue-type": "quorum"}), ("retry", retry):
+            call(rabbit, "PUT", f"queues/%2F/{name}", {"durable": True, "arguments": arguments})
+        call(rabbit, "PUT", "users/mover", {"password": "secret", "tags": ""})
+        call(
+            rabbit,
+            "PUT",
+            "permissions/%2F/mover",
+            dict.fromkeys(("configure", "write", "read"), ".*"),
+        )
+        async with (
+            made.broker("b1", access=access(), amqp_port=0) as node,
+            client(node, "root") as root,
+        ):
+            await root.admin.exchanges.import_definitions(call(rabbit, "GET", "definitions"))
+            url = f"amqp://mover:secret@{node.amqp_address}"
+            _, properties, body = await asyncio.to_thread(switch, rabbit, url)
+
+    assert body == b"retried"
+    assert properties.headers["x-death"][0]["queue"] == "retry"
