@@ -128,7 +128,7 @@ async def acknowledge(session: Session, name: str, picks: list[int]) -> None:
             session.subscriptions[name].remove([number_of(message)])
 
 
-@action(2, name=NAMES, pick=PICKS)
+@action(3, name=NAMES, pick=PICKS)
 async def acknowledge_cumulatively(session: Session, name: str, pick: int) -> None:
     last = _held(session, name, pick)
     if last and (subscription := session.subscriptions[name]).kind not in SHARED:
@@ -185,6 +185,9 @@ async def seek(session: Session, name: str, to: str, pick: int) -> None:
         if session.log[first].form == "batch by key":  # its entries have another order
             return
         target = session.log[first].receipt
+    for number, message in subscription.held.items():
+        if "batch" in session.log[number].form:  # Pulsar would skip a batch's acknowledged part
+            await message["consumer"].acknowledge(message["object"])
     async with subscription.reconnecting():
         await subscription.consumers[0].seek(target)
     subscription.backlog = set(range(first, len(session.log)))

@@ -201,6 +201,8 @@ async def compact(session: Session, form: str, changes: list[str], later: int) -
         for number, change in enumerate([*changes, "z"])
     ]
     await session.send(producer, messages)
+    # Pulsar cannot compact a new topic before it has begun to deliver.
+    await take(await session.consumer(topic, "Shared", name="first").subscribe(), len(messages))
     await session.compact(topic)
     await session.fill(topic, later)
     consumer = await session.consumer(topic, "Exclusive").readCompacted(True).subscribe()
