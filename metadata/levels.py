@@ -161,6 +161,8 @@ ADMISSION_POLICIES: Final = 14
 """The format version from which policies restrict delays, subscribing and unencrypted messages."""
 STORED_PROPERTIES: Final = 14
 """The format version from which namespaces and subscriptions store properties."""
+ENCRYPTED_BATCHES: Final = 14
+"""The format version from which subscriptions store acknowledgements within encrypted batches."""
 LEVEL: Final = 14
 """The newest format version that this release can read."""
 

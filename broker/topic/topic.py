@@ -127,6 +127,7 @@ class Topic:
         self.features = TopicFeatures(self, context.features)
         self.subscribing = Subscribing(self, limits, clock)
         self.state = TopicState(log, self.features, context, self.subscribing.restored, self.fail)
+        self.level = context.level
         self.write_state = self.state.write
         self.compactor = Compactor(self, context.compaction)
         self.owed = OwedKeeper(self, context.compaction)

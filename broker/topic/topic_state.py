@@ -15,6 +15,7 @@ from broker.topic.on_done import OnDone
 from broker.topic.restore_gap import add_gap_if_restored
 from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
+from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
@@ -63,6 +64,7 @@ from magnetar.ids import EntryId, LedgerId
 from metadata.levels import (
     ABORTED_INPUTS,
     COMPARED_SCHEDULES,
+    ENCRYPTED_BATCHES,
     RELEASE_TIMES,
     SKIPPED_MESSAGES,
     SOURCE_DETAILS,
@@ -283,6 +285,7 @@ class TopicState:
                 | EpochPassed()
                 | ForwardPlanned()
                 | Suspected()
+                | PartlyAcknowledged()
                 | InputsAborted()
             ):
                 subscription = self.subscriptions.get(record.name)
@@ -342,6 +345,8 @@ class TopicState:
             return self.level() >= SKIPPED_MESSAGES
         if isinstance(record, IdsCancelled | ScheduleCompared):
             return self.level() >= COMPARED_SCHEDULES
+        if isinstance(record, PartlyAcknowledged):
+            return self.level() >= ENCRYPTED_BATCHES
         if isinstance(record, InputsAborted):
             return self.level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self.level() >= SUSPECTS

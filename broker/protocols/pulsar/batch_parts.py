@@ -11,9 +11,10 @@ from typing import Final
 from broker.api.requests import WHOLE_ENTRY, Delivery, MessagePosition
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.index_support import Guesses, IndexSupport
-from broker.protocols.pulsar.outbound import PartForm
+from broker.protocols.pulsar.outbound import Outbound, PartForm
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.in_flight import Key
+from broker.topic.state.cursor import full_mask
 from magnetar.entry import parse_prefix
 from serverlib.runtime.cycles import free_when_unused
 
@@ -66,7 +67,7 @@ class BatchParts:
         if is_rest and earlier is None:
             if self._client.is_cpp_client and delivery.redelivery_count:
                 return PartForm.SINGLES  # it would make dead letters of the skipped messages too
-            completes = self.completes_rest(key, default=by_default)
+            completes = self._completes_rest(key, default=by_default)
             return PartForm.BITMAP if completes else PartForm.SINGLES
         if not self._client.java_version or (earlier and earlier.needs_own_ids):
             return PartForm.SINGLES
@@ -80,7 +81,16 @@ class BatchParts:
             part.mask = 0
         return PartForm.GAPS
 
-    def completes_rest(self, key: Key, *, default: bool) -> bool:
+    def without_acknowledged(self, delivery: Delivery, whole: Outbound) -> Outbound:
+        """Add a bitmap to an encrypted batch, unless the client could then not acknowledge it."""
+        ordinal = parse_prefix(delivery.entry)[0].first_ordinal
+        left = self._session.partly_acknowledged.get(ordinal, 0) & full_mask(whole.messages)
+        key = delivery.ledger_id, delivery.entry_id
+        if left and whole.messages > 1 and self._completes_rest(key, default=True):
+            return whole._replace(pending=left)
+        return whole
+
+    def _completes_rest(self, key: Key, *, default: bool) -> bool:
         """Return whether the client is expected to acknowledge a batch that has a bitmap."""
         if self._client.java_version >= JAVA_COMPLETES_PARTS:
             return True

@@ -322,6 +322,8 @@ class Consumer:
                 self._cuts_erased and self._erased.renumbers(delivery, session.held)
             )
             batches = self._batches_of(delivery, is_renumbered)
+            if session.partly_acknowledged:
+                batches[0] = self._parts.without_acknowledged(delivery, batches[0])
             if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
                 count = parse_header(parse_prefix(delivery.entry)[1]).count
                 charged = count - int.from_bytes(delivery.skip, "little").bit_count()

@@ -109,6 +109,11 @@ def check_ledger_of(topic: Topic, position: MessagePosition) -> None:
         )
 
 
+def index_in(entry: StoredEntry, position: MessagePosition) -> int:
+    """Return the index of the stored message. An encrypted batch is stored as one."""
+    return 0 if entry.has_encrypted_message(position.batch_index) else max(position.batch_index, 0)
+
+
 async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     """Return the message at a position. Without a batch index, return the entry's first message.
 
@@ -116,7 +121,7 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     ledger does not belong to this topic.
     """
     entry = await entry_of(topic, position)
-    index = max(position.batch_index, 0)
+    index = index_in(entry, position)
     view = entry.view() if entry.picked else view_of(entry)
     return message_of(entry, view, index, TopicName.parse(topic.name))
 
@@ -161,7 +166,7 @@ async def entry_of(topic: Topic, position: MessagePosition) -> StoredEntry:
             raise MessageNotFound(f"message {shown} of {name.full} was deleted or never existed")
         if isinstance(entry, AbortedEntry) or entry.first_ordinal >= log.stable_ordinal:
             raise InvalidArgument("it is aborted, or waits for the end of a transaction")
-        index = max(position.batch_index, 0)
+        index = index_in(entry, position)
         if index >= entry.count:
             raise InvalidArgument(
                 f"batch index {index} is out of range: entry {shown} has {entry.count} messages"

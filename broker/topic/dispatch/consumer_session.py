@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
@@ -22,6 +22,7 @@ from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
 from broker.topic.state.cursor import Cursor, full_mask
+from broker.topic.state.redelivery import RedeliveryCounts
 from ledger.position import Position
 from magnetar.errors import (
     AlreadyClosed,
@@ -50,6 +51,7 @@ class ConsumerHost(Protocol):
     dispatcher: Dispatcher
     consumed_log: ConsumedLog
     cursor: Cursor
+    counts: RedeliveryCounts
 
     @property
     def topic_name(self) -> str: ...
@@ -355,6 +357,11 @@ class ConsumerSession:
     def are_acknowledged(self, first_ordinal: int, mask: int) -> bool:
         """Return whether the subscription has acknowledged all these messages of an entry."""
         return not mask & ~self._subscription.cursor.mask(first_ordinal, mask.bit_length())
+
+    @property
+    def partly_acknowledged(self) -> Mapping[int, int]:
+        """Bitmaps of the messages that are left in encrypted batches, by offset."""
+        return self._subscription.counts.encrypted.left
 
     def is_tracked(self, key: tuple[int, int]) -> bool:
         """Return whether an entry has messages that wait, or are in flight to any consumer."""

@@ -5,12 +5,15 @@ from __future__ import annotations
 from ledger.position import Position
 from magnetar.entry import (
     FORMAT_VERSION,
+    Attribute,
     EntryView,
     Flag,
+    WireProtocol,
     batch_flags,
     indexes_of,
     parse_header,
     parse_prefix,
+    pulsar,
 )
 from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.entry.prefix import batch_version
@@ -77,6 +80,16 @@ class StoredEntry:
         if self.picked:
             return PickedView(batch, self.picked.to_bytes((self.count + 7) // 8, "little"))
         return EntryView(batch, verify=False)
+
+    def has_encrypted_message(self, index: int) -> bool:
+        """Return whether this is an encrypted batch in which Pulsar's clients find this index."""
+        if self.count > 1 or index < 1 or self.removed:
+            return False
+        view = self.view()
+        if not view.attributes(0) & Attribute.OPAQUE:
+            return False
+        envelope = view.envelope(0, WireProtocol.PULSAR)
+        return envelope is not None and index < pulsar.parse_metadata(envelope).messages
 
     def retained_from_ms(self, max_ahead_ms: int, deleted_below: int) -> int:
         """Return the append time, or a later timestamp that the producer chose, within a limit.

@@ -709,6 +709,8 @@ class TopicLog:
             return await self._locate_or_next(position)
         if position is not None and not self.was_trimmed(position.ledger_id):
             entry = await self.entry_of(position)
+            if entry.has_encrypted_message(position.batch_index):
+                return await self.before_ordinal(entry.first_ordinal), entry.first_ordinal
             if inclusive:  # the id of a chunked message names its last chunk
                 entry = await first_chunk(entry, self)
             ordinal = entry.first_ordinal + position.start_index(entry.count, inclusive)

@@ -20,6 +20,7 @@ selects messages of one log entry.
 - `origin_map`: maps local ordinals to the message ids that all clusters share.
 - `cancelled_ids`: the cancelled delayed messages, for peers that are restored.
 - `offset_state`, `offset_records`: the start offset, and an index of timestamps.
+- `encrypted_batches`: the acknowledgements within encrypted batches.
 - `priority_index`: the entries that have messages of each priority.
 - `transaction_state`, `transaction_records`: the open transactions, and the aborted messages.
 - `release_times`: when transactions stopped hiding messages.

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import get_args
 
 from broker.topic.state import (
+    encrypted_batches,
     offset_records,
     priority_index,
     replication_records,
@@ -28,6 +29,7 @@ _CORE = (
     offset_records.FORMAT,
     transaction_records.FORMAT,
     priority_index.FORMAT,
+    encrypted_batches.FORMAT,
 )
 
 

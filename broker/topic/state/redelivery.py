@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 
 from broker.topic.state.cursor import Cursor
+from broker.topic.state.encrypted_batches import EncryptedBatches
 from broker.topic.state.ordinal_heap import OrdinalHeap
 from broker.topic.state.state_records import Redelivered, RedeliveryCount
 from broker.topic.state.suspects import Suspects
@@ -62,6 +63,7 @@ class RedeliveryCounts:
         "_order",
         "_reasons",
         "_recorded",
+        "encrypted",
         "pending",
         "pending_below",
         "suspects",
@@ -79,6 +81,7 @@ class RedeliveryCounts:
         self._order = OrdinalHeap(self._histories)
         self._reasons = _Reasons()
         self.suspects = Suspects(recorded=recorded)
+        self.encrypted = EncryptedBatches(recorded=recorded)
         self.pending: dict[int, int] = {}
         """For each entry, a bitmap of the messages that open transactions acknowledge (X6)."""
         self.pending_below = 0
@@ -217,6 +220,8 @@ class RedeliveryCounts:
     def forget(self, first_ordinal: int) -> None:
         """Forget an acknowledged entry."""
         self.suspects.forget(first_ordinal)
+        if self.encrypted.left:
+            self.encrypted.forget(first_ordinal)
         self._drop(first_ordinal)
 
     def _drop(self, first_ordinal: int) -> None:
@@ -225,6 +230,7 @@ class RedeliveryCounts:
 
     def forget_acknowledged(self, cursor: Cursor) -> None:
         """Forget all entries whose failed messages are acknowledged. This scans every entry."""
+        self.encrypted.forget_acknowledged(cursor)
         self.suspects.forget_acknowledged(cursor)
         for first, histories in list(self._histories.items()):
             acknowledged = cursor.mask(first, self._length_of(first))
@@ -235,6 +241,8 @@ class RedeliveryCounts:
         """Forget the log entries that end before `floor`, the first unacknowledged message
         offset.
         """
+        if self.encrypted.left:
+            self.encrypted.forget_below(floor)
         if self.suspects:
             self.suspects.forget_below(floor)
         self._order.forget_below(floor, self._length_of, self._drop)
@@ -244,6 +252,7 @@ class RedeliveryCounts:
         return max(map(int.bit_length, self._histories[first_ordinal].values()))
 
     def clear(self) -> None:
+        self.encrypted.clear()
         self.suspects.clear()
         self.pending.clear()
         self.pending_below = 0

@@ -14,6 +14,7 @@ from enum import IntEnum, unique
 from itertools import chain
 
 from broker.api.requests import SubscriptionKind
+from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.record_fields import Reader, Writer
@@ -382,6 +383,7 @@ StateRecord = (
     | OffsetRecord
     | ParticipantRecord
     | PrioritiesMarked
+    | PartlyAcknowledged
     | FeatureRecord
 )
 

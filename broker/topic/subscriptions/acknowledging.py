@@ -21,11 +21,13 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
 from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
+from broker.topic.state.encrypted_batches import MAX_MESSAGES
 from broker.topic.state.redelivery import RedeliveryCounts, records_of
 from broker.topic.state.state_records import Acknowledged, StateRecord
 from broker.topic.subscriptions.aborts import Aborts
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
+from metadata.levels import ENCRYPTED_BATCHES
 from serverlib.pending_futures import PendingFutures
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
@@ -75,7 +77,10 @@ class Acknowledging:
         limits: BrokerLimits,
         clock: Clock,
         floor: int,
+        *,
+        level: Callable[[], int],
     ) -> None:
+        self._level = level
         self._host = host
         self._outcomes = outcomes
         self._log = log
@@ -232,6 +237,8 @@ class Acknowledging:
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)
+        if not mask and count == 1:
+            mask = self._acknowledge_within(first, position)
         self._dirty = True
         if mask == full_mask(count):
             host.cursor.add_range(first, first + count)
@@ -244,7 +251,30 @@ class Acknowledging:
                 host.counts.forget(first)
         self._outcomes.settle((position.ledger_id, position.entry_id), mask)
 
+    def _acknowledge_within(self, ordinal: int, position: MessagePosition) -> int:
+        """Acknowledge messages of an encrypted batch (P5). Return 1 if none is left, or else 0."""
+        host = self._host
+        left = ~position.batch_mask
+        if host.cursor.mask(ordinal, 1):
+            return 1
+        if left.bit_length() > MAX_MESSAGES:
+            raise InvalidArgument(
+                f"an encrypted batch of {left.bit_length():,} messages is acknowledged only as a"
+                f" whole; send batches of at most {MAX_MESSAGES:,}"
+            )
+        if host.durable and self._level() < ENCRYPTED_BATCHES:
+            raise InvalidArgument(
+                f"a part of the encrypted batch {position.ledger_id}:{position.entry_id} cannot be"
+                " acknowledged until all brokers are upgraded; acknowledge all its messages"
+            )
+        return 0 if host.counts.encrypted.acknowledge_except(ordinal, left) else 1
+
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
+        self._advance_through(first, count, position)
+        if count == 1 and not position.mask_of(count):
+            self._acknowledge_one(first, count, position)
+
+    def _advance_through(self, first: int, count: int, position: MessagePosition) -> None:
         floor = first + position.cumulative_mask_of(count).bit_length()
         start = self._host.cursor.floor
         chunks = self._host.dispatcher.sender.chunk_tracker
@@ -367,6 +397,8 @@ class Acknowledging:
             self._write_counts(failed)
         for suspected in host.counts.suspects.take_changes(host.name):
             self._write_counts(suspected)
+        for partly in host.counts.encrypted.take_changes(host.name):
+            self._write_counts(partly)
         if not self._dirty and not self._waiting:
             return
         floor, waiting = host.cursor.floor, self._waiting

@@ -41,6 +41,7 @@ from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.cursor import Cursor
+from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.redelivery import RedeliveryCounts, records_of
 from broker.topic.state.state_records import (
     Acknowledged,
@@ -101,6 +102,9 @@ class SubscriptionHost(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def level(self) -> Callable[[], int]: ...
 
     @property
     def dead_letters(self) -> DeadLetters: ...
@@ -205,7 +209,7 @@ class Subscription:
             self, log, self.expiry, self.dispatcher.in_flight, clock
         )
         self.acknowledging: Acknowledging = Acknowledging(
-            self, self.dispatcher.outcomes, log, limits, clock, self.cursor.floor
+            self, self.dispatcher.outcomes, log, limits, clock, self.cursor.floor, level=host.level
         )
         self.redelivering = Redelivering(self, limits, clock)
         self.positioning = Positioning(self, host, log)
@@ -689,6 +693,7 @@ class Subscription:
             | PropertiesSet
             | ForwardPlanned
             | Suspected
+            | PartlyAcknowledged
             | InputsAborted
             | ConsumersCounted
             | SeeksCounted
@@ -725,6 +730,8 @@ class Subscription:
             case Redelivered():
                 for counted in record.counts:
                     self.counts.restore(counted)
+            case PartlyAcknowledged():
+                self.counts.encrypted.restore(record)
             case Suspected():
                 for first, mask in record.marks:
                     self.counts.suspects.restore(first, mask)
@@ -767,6 +774,7 @@ class Subscription:
             part = tuple(chunks[start : start + 256])
             records.append(Acknowledged(self.name, self.cursor.floor, part))
         records += records_of(self.name, self.counts.snapshot())
+        records += self.counts.encrypted.snapshot(self.name)
         records += self.counts.suspects.snapshot(self.name)
         return records
 

@@ -13,6 +13,7 @@ from broker.service.administration.stored_messages import (
     check_ledger_of,
     delayed_message_of,
     entry_of,
+    index_in,
     message_of,
 )
 from broker.service.administration.trace.features import FeatureTrace
@@ -58,7 +59,7 @@ class LocalTrace:
             subscriptions = tuple(_trace_in(one, "acknowledged") for one in _sorted(topic))
             return OwnerTrace(MessageTrace("deleted", subscriptions=subscriptions))
         entry = await entry_of(topic, position)
-        return await self._of_stored(topic, entry, max(position.batch_index, 0))
+        return await self._of_stored(topic, entry, index_in(entry, position))
 
     async def _of_stored(self, topic: Topic, entry: StoredEntry, index: int) -> OwnerTrace:
         view, info = view_of(entry), topic.log.managed.record.ledger(entry.ledger_id)

@@ -94,7 +94,7 @@ def test_a_consumer_gets_and_acknowledges_exactly_its_part_of_an_entry(seed, may
     assert acknowledged == wanted
 
 
-def test_an_encrypted_batch_is_acknowledged_only_as_a_whole():
+def test_a_part_of_an_encrypted_batch_does_not_select_its_offset():
     assert [MessagePosition(1, 2, batch_mask=~left).mask_of(1) for left in (0b110, 0b1, 0)] == [
         0,
         0,

@@ -311,3 +311,18 @@ def test_a_batch_stays_whole_among_idle_consumers_and_keeps_its_ids(client, sdk,
     assert [message.message_id().batch_index() for message in max(shares, key=len)] == [*range(40)]
     assert sorted((body for one in shares for body in data(one)), key=int) == numbers(0, 40)
     until_no_backlog(sdk, topic)
+
+
+def test_the_rest_of_a_batch_keeps_its_ids_and_can_be_acknowledged(client, sdk, topic):
+    options = {"consumer_type": ConsumerType.Shared, "batch_index_ack_enabled": True}
+    consumer = client.subscribe(topic, "s", **options)
+    send_batch(client.create_producer(topic, **BATCHED), numbers(0, 5))
+    first, *rest = received(consumer, 5, acknowledge=False)
+    consumer.acknowledge(first)
+    consumer.close()
+
+    consumer = client.subscribe(topic, "s", **options)
+
+    for before, again in zip(rest, received(consumer, 4), strict=True):
+        assert str(again.message_id()) == str(before.message_id())
+    until_no_backlog(sdk, topic)

@@ -6,7 +6,10 @@ import pytest
 from broker.api.requests import SubscriptionKind
 from broker.api.single_ids import single_entry_id
 from broker.protocols.pulsar import index_support
+from broker.protocols.pulsar.consumers import CUMULATIVE
 from magnetar import MessageId
+from magnetar.errors import MessageNotFound
+from metadata.levels import LEVEL
 from tests.broker.protocols.pulsar.batch_parts import JAVA, shown
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import Refused, connected
@@ -155,3 +158,62 @@ async def test_the_id_of_a_single_message_works_on_the_other_ports():
         consumer = await sdk.subscribe(TOPIC, "other")
         await consumer.seek(message_id)
         assert (await consumer.receive(30_000)).data == b"7"
+
+
+@pytest.fixture
+async def encrypted():
+    """A consumer that holds an encrypted batch, the SDK's client, and the batch's id."""
+    async with (
+        broker() as (node, sdk),
+        connected(node.pulsar_address, client_version=JAVA) as client,
+    ):
+        await client.subscribe(TOPIC)
+        receipt = await publish(client, encryption_keys=[b"key"])
+        await next_part(client)
+        yield client, sdk, receipt
+
+
+@pytest.mark.parametrize("kind", [0, CUMULATIVE])
+async def test_acknowledgements_within_an_encrypted_batch_survive_unloading(encrypted, kind):
+    client, sdk, receipt = encrypted
+    await client.acknowledge({**receipt, "pending": [ALL ^ 0b11]}, type=kind)
+    await client.acknowledge({**receipt, "pending": [ALL ^ 0b1000]})
+
+    for _ in range(2):
+        await sdk.admin.topics.unload(TOPIC)
+        await subscribe_again(client)
+        assert await next_part(client) == (receipt["entry_id"], ALL ^ 0b1011)
+
+    assert (await consumer_stats(client)).backlog == 1
+    await client.acknowledge({**receipt, "pending": [0b1011]})
+    assert (await consumer_stats(client)).backlog == 0
+
+
+async def test_an_id_within_an_encrypted_batch_names_the_whole_batch(encrypted):
+    client, sdk, receipt = encrypted
+    await client.acknowledge({**receipt, "pending": [1]})
+    await client.request("close_consumer", stream_id=1)
+    message_id = MessageId(partition=-1, batch_index=COUNT - 1, **receipt)
+
+    assert (await sdk.admin.messages.get(TOPIC, message_id)).offset == 0
+    assert (await sdk.admin.messages.trace(TOPIC, message_id)).message.offset == 0
+    with pytest.raises(MessageNotFound):
+        await sdk.admin.messages.get(TOPIC, MessageId(partition=-1, batch_index=COUNT, **receipt))
+    async with await sdk.subscribe(TOPIC, "s") as consumer:
+        await consumer.seek(message_id)
+
+    await client.subscribe(TOPIC)
+    assert await next_part(client) == (receipt["entry_id"], ALL)
+
+
+async def test_a_part_of_an_encrypted_batch_is_refused_if_it_cannot_be_stored(
+    encrypted, monkeypatch
+):
+    client, _, receipt = encrypted
+    monkeypatch.setattr("broker.topic.subscriptions.acknowledging.ENCRYPTED_BATCHES", LEVEL + 1)
+
+    with pytest.raises(Refused, match="until all brokers are upgraded"):
+        await client.acknowledge({**receipt, "pending": [1]})
+
+    await client.acknowledge(receipt)
+    assert (await consumer_stats(client)).backlog == 0

@@ -37,6 +37,7 @@ from broker.features.transactions.api import Use
 from broker.topic.state import offset_records as offsets
 from broker.topic.state import transaction_records as transactions
 from broker.topic.state.cursor import FULL_CHUNK
+from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.origin_map import OriginLedger, Run
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.replication_records import (
@@ -212,6 +213,7 @@ RECORDS: dict[str, StateRecord] = {
     "inputs_aborted": InputsAborted("größe", ((3, 5), (2**40, 2**41)), 2**33),
     "delayed_cleared": DelayedCleared("größe", (2**50, 7), 300, 2**40, (2**51, 9)),
     "seeks_counted": SeeksCounted("größe", 300),
+    "partly_acknowledged": PartlyAcknowledged("größe", ((9, 0b101), (1 << 40, 1 << 70))),
     "suspected": Suspected("größe", ((9, 0b101), (1 << 40, 1 << 300))),
     "sources_advanced": SourcesAdvanced(
         (
