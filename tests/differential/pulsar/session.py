@@ -145,17 +145,15 @@ class Session:
         async def has_ended() -> bool:
             return (await self.require("GET", path))["status"] == "SUCCESS"
 
-        async def is_compacted() -> bool:
-            await self.require("PUT", path)
-            await until(has_ended)
-            if not self.server.is_reference:
-                return True
-            # Pulsar sometimes reports success for a new topic without having compacted it.
+        async def is_readable() -> bool:
             found = await self.require("GET", f"persistent/{topic}/internalStats")
             return found["compactedLedger"]["ledgerId"] >= 0
 
         path = f"persistent/{topic}/compaction"
-        await until(is_compacted, pause_s=0.5)
+        await self.require("PUT", path)
+        await until(has_ended)
+        if self.server.is_reference:  # it opens the compacted ledger after reporting success
+            await until(is_readable)
 
     def position(self, name: str) -> Remote:
         return self.java.constant("MessageId", name)
