@@ -11,11 +11,11 @@ from broker.protocols.pulsar.frames import FrameReader, encode
 from magnetar.entry import EntryView, pulsar
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Address
-from tests.broker.protocols.pulsar.batch_parts import JAVA, awaited, shown
 from tests.client.entry.pulsar_batches import batch, framed, single
 from tests.sim.client_process import KEEPALIVE_S, Stream
 from tests.sim.compaction.clients import Client
 from tests.sim.log_owner import TOPIC
+from tests.sim.pulsar.batch_parts import JAVA, awaited, shown
 from tests.sim.pulsar.broker import PULSAR_PORT
 
 CHUNKS = 3

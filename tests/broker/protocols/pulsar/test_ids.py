@@ -10,10 +10,10 @@ from broker.protocols.pulsar.consumers import CUMULATIVE
 from magnetar import MessageId
 from magnetar.errors import MessageNotFound
 from metadata.levels import LEVEL
-from tests.broker.protocols.pulsar.batch_parts import JAVA, shown
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import batch, framed
+from tests.sim.pulsar.batch_parts import JAVA, shown
 
 COUNT = 20
 ALL = (1 << COUNT) - 1
