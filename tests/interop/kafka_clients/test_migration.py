@@ -26,6 +26,8 @@ pytestmark = pytest.mark.timeout(900)
 
 PAGE = ROOT / "docs" / "operating" / "from_kafka.md"
 WAIT_S = 240
+OUTAGE_S = 30
+"""By default, MirrorMaker abandons its task after about ten seconds without a coordinator."""
 TOPICS = {
     "orders": (3, {"retention.ms": "864000000", "message.timestamp.type": "LogAppendTime"}),
     "prices": (1, {"cleanup.policy": "compact", "max.message.bytes": "2000000"}),
@@ -156,13 +158,13 @@ def test_groups_continue_in_magnetar_where_they_were(source, servers, shell):
         assert len(topics[name].partitions) == count
 
 
-@pytest.mark.parametrize("idempotent", [True, False])
-def test_a_killed_broker_adds_duplicates_only_without_idempotence(
-    source, deployment, shell, tmp_path, idempotent
+@pytest.mark.parametrize("omitted", [None, "enable.idempotence", "heartbeat.interval.ms"])
+def test_a_killed_broker_adds_duplicates_only_without_a_setting(
+    source, deployment, shell, tmp_path, omitted
 ):
     if deployment != "standalone":
         pytest.skip("the test has its own cluster")
-    topic = f"killed-{idempotent}"
+    topic = f"killed-{omitted}"
     old = AdminClient({"bootstrap.servers": source, "log_level": 0})
     old.create_topics([NewTopic(topic, 1)])[topic].result(WAIT_S)
     sizes = {"compression.type": "zstd", "message.max.bytes": 4_000_000}
@@ -184,7 +186,7 @@ def test_a_killed_broker_adds_duplicates_only_without_idempotence(
             return shell(f"MAGNETAR={cluster.kafka_servers}\n{block}", status)
 
         write(b"larger than MirrorMaker's default " * 60_000)
-        follow(COPY if idempotent else re.sub(".*enable.idempotence.*", "", COPY))
+        follow(re.sub(f".*{omitted}.*", "", COPY) if omitted else COPY)
         follow(CHECK)
         # While two bookies are paused, a batch is stored but not confirmed.
         paused = [cluster.children[name] for name in ("bookie-2", "bookie-3")]
@@ -197,9 +199,10 @@ def test_a_killed_broker_adds_duplicates_only_without_idempotence(
         for bookie in paused:
             bookie.signal(signal.SIGCONT)
         write(*(b"%d" % number for number in range(1_000)))
+        time.sleep(OUTAGE_S)
         cluster.restart("broker-1")
 
-        if idempotent:
+        if omitted is None:
             assert "equal records: 1,002" in follow(SWITCH)
         else:
-            assert "has too many records, by 1:" in follow(SWITCH, status=1)
+            assert "has too many records" in follow(SWITCH, status=1)

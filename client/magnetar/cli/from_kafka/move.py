@@ -97,6 +97,12 @@ class Move:
         groups = self._groups()
         goal = self._source.bounds(self._all)
         results = self._await_copy(goal, wait_s)
+        old = self._source.bounds(self._all)
+        for partition, result in results.items():
+            # A record beyond the goal may have replaced the compared one in Kafka.
+            if result.stale_keys and old[partition].stable > goal[partition].stable:
+                self._report(f"note: the next check compares the changed keys of {partition}")
+                results[partition] = result._replace(stale_keys=0)
         for name in self._originals:
             self._report_configs(name)
         for text in self._open_transactions(goal):
@@ -107,7 +113,7 @@ class Move:
         _require_none(
             *self._record_problems(results),
             *self._members(self._target, groups),
-            *self._group_problems(groups, self._source.bounds(self._all)),
+            *self._group_problems(groups, old),
         )
 
     def finish(self) -> None:
@@ -227,14 +233,14 @@ class Move:
                 self._report(f"note: {surplus}")
             elif result.surplus:
                 yield (
-                    f"{surplus}: MirrorMaker was killed or lacks enable.idempotence or"
-                    " read_committed, or another producer writes there; accept them with"
+                    f"{surplus}: MirrorMaker was killed or lacks a setting of the manual,"
+                    " or another producer writes there; accept them with"
                     f" --allow-duplicates, or {COPY_AGAIN}"
                 )
             if result.stale_keys:
                 yield (
                     f"for {result.stale_keys:,} of the keys in {partition}, the copy's latest"
-                    f" record is not Kafka's; if the next check says so too, {COPY_AGAIN}"
+                    f" record is not Kafka's; {COPY_AGAIN}"
                 )
             if 0 <= (limit := self._retention(partition, "bytes")) < result.size_bytes:
                 yield (

@@ -151,6 +151,26 @@ def test_nothing_is_set_while_an_application_runs(sides, monkeypatch):
 
 
 @in_thread
+def test_a_replaced_value_is_a_problem_unless_its_successor_is_new(sides, monkeypatch):
+    old, new = prepared(sides, {"cleanup.policy": "compact"})
+    new.write("abc")
+    read = Cluster.read
+    successors = ["a2"]
+
+    def read_compacted(cluster, partition, start, end):
+        if cluster.name != "Kafka":
+            return read(cluster, partition, start, end)
+        if successors:
+            old.write([successors.pop()])
+        return (record for record in read(cluster, partition, start, end) if record.key != b"a")
+
+    monkeypatch.setattr(Cluster, "read", read_compacted)
+
+    assert "the next check compares" in run(sides, "check")
+    assert "latest record is not Kafka's" in refused(sides)
+
+
+@in_thread
 def test_retention_may_not_delete_what_kafka_still_has(sides):
     _, new = prepared(sides, {"retention.ms": "1800000"})
     new.write("abc")
