@@ -18,8 +18,8 @@ MUTANTS = (
         name="id_changes_with_redelivery",
         defect="the rest of a batch comes back under other ids",
         file=f"{HANDLER}/batch_parts.py",
-        old="        if not delivery.skip:\n",
-        new="        return PartForm.SINGLES\n        if not delivery.skip:\n",
+        old='skipped = int.from_bytes(delivery.skip, "little")',
+        new="return PartForm.SINGLES",
     ),
     mutant(
         name="delayed_messages_not_counted",

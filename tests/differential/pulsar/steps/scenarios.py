@@ -142,7 +142,7 @@ async def fail_messages(
     policy = session.java.type("DeadLetterPolicy").builder().deadLetterTopic(dead_topic)
     builder = session.consumer(topic, kind).enableRetry(later)
     consumer = await builder.deadLetterPolicy(policy.maxRedeliverCount(most).build()).subscribe()
-    await session.fill(topic, 3, form=form, is_encrypted=is_encrypted)
+    receipts = await session.fill(topic, 3, form=form, is_encrypted=is_encrypted)
     messages = await take(consumer, 3)
     attempts = [messages.pop(bad)]
     for message in messages:
@@ -158,6 +158,7 @@ async def fail_messages(
     return {
         "attempts": [[message["value"], message["redeliveries"]] for message in attempts],
         "ids": len({tuple(message["id"]) for message in attempts}),
+        "has_entry_of_receipt": attempts[0]["id"][1] == await receipts[bad].getEntryId(),
         "letter": [letter["value"], letter["key"], sorted(letter["properties"])],
     }
 
