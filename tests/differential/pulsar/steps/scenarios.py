@@ -163,6 +163,22 @@ async def fail_messages(
     }
 
 
+@action(size=(6, 70), picks=several(range(70), 3), through=range(4))
+async def acknowledge_in_batch(
+    session: Session, size: int, picks: list, through: int
+) -> Observation:
+    topic = await session.new_topic()
+    builder = session.consumer(topic, "Exclusive")
+    consumer = await builder.subscribe()
+    await session.fill(topic, size, form="batch")
+    messages = await take(consumer, size)
+    for pick in picks:
+        await consumer.acknowledge(messages[pick % size]["object"])
+    await consumer.acknowledgeCumulative(messages[through]["object"])
+    await consumer.close()
+    return {"rest": await session.rest_of(topic, await builder.subscribe())}
+
+
 @action(2, kind=KINDS, before=(0, 1), partitions=(0, 0, 2))
 async def follow_pattern(session: Session, kind: str, before: int, partitions: int) -> Observation:
     """Create a topic that matches. The client does not poll, so the broker must announce it."""
