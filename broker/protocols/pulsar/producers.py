@@ -205,11 +205,12 @@ class Producer:
             )
 
         is_generated = name.startswith(GENERATED_PREFIX)
+        is_fencing = request.access_mode == AccessMode.EXCLUSIVE_WITH_FENCING
         access = Access(
             AccessMode(request.access_mode),
             request.topic_epoch if request.access_mode else 0,
             waiting,
-            takes_name_over=is_generated,
+            takes_name_over=is_generated or is_fencing,
             has_generated_name=is_generated,
             checks_quota=True,
             is_unencrypted=not request.encrypted,

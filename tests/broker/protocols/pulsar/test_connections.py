@@ -350,3 +350,19 @@ async def test_a_producer_that_a_quota_refuses_fences_nobody():
 
         assert await refusal(opening) is Code.QUOTA_EXCEEDED
         assert len((await sdk.admin.topics.stats(TOPIC)).producers) == 1
+
+
+async def test_a_producer_fences_another_of_the_same_name():
+    fields = {"producer_name": "leader", "access_mode": AccessMode.EXCLUSIVE_WITH_FENCING}
+    async with (
+        broker() as (node, _),
+        connected(node.pulsar_address) as former,
+        connected(node.pulsar_address) as successor,
+    ):
+        epoch = (await former.open_producer(TOPIC, **fields)).topic_epoch
+
+        assert (await successor.open_producer(TOPIC, **fields)).topic_epoch > epoch
+
+        await former.expect("close_producer")
+        returning = former.open_producer(TOPIC, topic_epoch=epoch, **fields)
+        assert await refusal(returning) is Code.PRODUCER_FENCED
