@@ -7,6 +7,7 @@
 - `transactions`: the identity and the state of a transaction.
 - `half_messages`: messages that wait for a commit or a rollback.
 - `internal_topics`: the names of the topics that brokers keep for themselves.
+- `topic_pattern`: regular expressions for topic names.
 - `refusal`: the error that carries a wire protocol's own code.
 - `request_limits`: limits on names, properties and error texts.
 - `checksummed_text`: the encoding of ack ids and other handles that clients send back.

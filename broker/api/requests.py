@@ -18,6 +18,7 @@ from magnetar.errors import (
     InvalidFrame,
     MagnetarError,
     PartitionNotFound,
+    SubscriptionNotFound,
     Unauthorized,
 )
 from magnetar.identity import Credentials, Identity
@@ -785,3 +786,11 @@ OnProgress = Callable[[RedriveProgress], None]
 
 OnTopics = Callable[[list[CatalogTopic]], None]
 """A callback that receives all topics that match a watch, sorted by name."""
+
+
+def subscription_not_created(topic: str, name: str) -> SubscriptionNotFound:
+    """Return the error for a consumer that may not create its subscription."""
+    return SubscriptionNotFound(
+        f"{topic} has no subscription {name!r}, and consumers do not create one (policy"
+        " auto_create_subscriptions); create it with `magnetar admin subscriptions create`"
+    )

@@ -9,5 +9,4 @@
 - `epoch_progress`: finds out when all partitions have finished the messages from before a resize.
 - `topic_watches`: tracks the clients that watch for new and deleted topics.
 - `namespace_watch`: sends those clients the topic list of one namespace.
-- `topic_pattern`: regular expressions for topic names.
 """

@@ -15,9 +15,9 @@ from functools import partial
 from typing import Final
 
 from broker.api.requests import CatalogTopic, OnEnded, OnTopics
+from broker.api.topic_pattern import TopicPattern
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from broker.cluster.catalog.topic_pattern import TopicPattern
 from broker.settings import BrokerLimits
 from magnetar.errors import ConnectionFailed, InvalidArgument, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop

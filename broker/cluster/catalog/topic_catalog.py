@@ -19,8 +19,8 @@ from typing import Final
 
 from broker.api.internal_topics import may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
+from broker.api.topic_pattern import TopicPattern
 from broker.cluster.catalog.topic_counts import TopicCounts
-from broker.cluster.catalog.topic_pattern import TopicPattern
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,

@@ -12,11 +12,17 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from broker.api.requests import InitialPosition, Joining, OpenConsumer, SubscriptionKind
+from broker.api.requests import (
+    InitialPosition,
+    Joining,
+    OpenConsumer,
+    SubscriptionKind,
+    subscription_not_created,
+)
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.topic.subscriptions import broadcast_groups
 from broker.topic.subscriptions.agreement import agreed_settings, settings_of
-from broker.topic.subscriptions.start import kept_from, not_created
+from broker.topic.subscriptions.start import kept_from
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.errors import BadVersion, ConnectionFailed, NotFound, PartitionNotFound, TopicNotFound
@@ -191,7 +197,7 @@ class TopicSubscriptions:
             return
         base = await self.base_of(TopicName.parse(topic.name))
         if base is None or not await self.records.find(base, paths.key_of(subscription)):
-            raise not_created(topic.name, subscription)
+            raise subscription_not_created(topic.name, subscription)
 
     def _link(self, subscription: Subscription, base: PartitionedTopicRecord) -> None:
         subscription.delete_record = partial(self.records.delete, base, subscription.name)

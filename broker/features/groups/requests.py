@@ -7,7 +7,7 @@ from contextlib import suppress
 from broker.access.rules import CONSUME, LOOKUP, Resource
 from broker.api.internal_topics import GROUP_TOPICS, is_offsets_topic
 from broker.api.requests import NotServing, Principal, TopicDescription
-from broker.cluster.catalog.topic_pattern import TopicPattern
+from broker.api.topic_pattern import TopicPattern
 from broker.features.context import RequestContext
 from broker.features.groups.api import AssignedDescription, GroupDescription
 from broker.features.groups.coordinator import Coordinator, topic_of

@@ -9,13 +9,12 @@ from typing import Final
 
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
-from broker.api.requests import SYSTEM, InitialPosition, TopicDescription
+from broker.api.requests import SYSTEM, InitialPosition, TopicDescription, subscription_not_created
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.share_configs import configs_of
 from broker.service.administration.groups.shares import ShareAdministration
 from broker.service.administration.requests import AdministrationApi
-from broker.topic.subscriptions.start import not_created
 from magnetar import enums
 from magnetar.errors import ResourceExists
 from magnetar.topic import TopicName
@@ -65,7 +64,7 @@ async def _check_auto_creation(client: Client, group: str, topic: TopicName) -> 
     async with _administration(client, "subscriptions.list", topic) as api:
         existing = await api.topics.subscriptions.list(topic.full)
     if group not in existing:  # clients report this code with its message, and do not retry
-        raise Refusal(Code.INVALID_REQUEST, str(not_created(topic.full, group)))
+        raise Refusal(Code.INVALID_REQUEST, str(subscription_not_created(topic.full, group)))
 
 
 async def create_subscription(

@@ -14,7 +14,6 @@ from broker.protocols.pulsar.index_support import Guesses, IndexSupport
 from broker.protocols.pulsar.outbound import Outbound, PartForm
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.in_flight import Key
-from broker.topic.state.cursor import full_mask
 from magnetar.entry import parse_prefix
 from serverlib.runtime.cycles import free_when_unused
 
@@ -84,7 +83,7 @@ class BatchParts:
     def without_acknowledged(self, delivery: Delivery, whole: Outbound) -> Outbound:
         """Add a bitmap to an encrypted batch, unless the client could then not acknowledge it."""
         ordinal = parse_prefix(delivery.entry)[0].first_ordinal
-        left = self._session.partly_acknowledged.get(ordinal, 0) & full_mask(whole.messages)
+        left = self._session.partly_acknowledged.get(ordinal, 0) & ((1 << whole.messages) - 1)
         key = delivery.ledger_id, delivery.entry_id
         if left and whole.messages > 1 and self._completes_rest(key, default=True):
             return whole._replace(pending=left)

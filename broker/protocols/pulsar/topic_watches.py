@@ -14,7 +14,7 @@ from typing import Final
 from crc32c import crc32c
 
 from broker.api.requests import CatalogTopic
-from broker.cluster.catalog.topic_pattern import TopicPattern
+from broker.api.topic_pattern import TopicPattern
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text

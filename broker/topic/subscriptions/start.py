@@ -54,11 +54,3 @@ def missing_subscription(topic: str, name: str) -> SubscriptionNotFound:
         f"subscription {name!r} of {topic} was deleted while this consumer was disconnected;"
         " subscribe again to create a new one"
     )
-
-
-def not_created(topic: str, name: str) -> SubscriptionNotFound:
-    """Return the error for a consumer that may not create its subscription."""
-    return SubscriptionNotFound(
-        f"{topic} has no subscription {name!r}, and consumers do not create one (policy"
-        " auto_create_subscriptions); create it with `magnetar admin subscriptions create`"
-    )

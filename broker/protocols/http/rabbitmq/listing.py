@@ -7,7 +7,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from broker.cluster.catalog.topic_pattern import TopicPattern
+from broker.api.topic_pattern import TopicPattern
 from broker.protocols.http.rabbitmq.route import Call, Json
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument

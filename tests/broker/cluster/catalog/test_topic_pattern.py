@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from broker.cluster.catalog.topic_pattern import MAX_PATTERN_BYTES, TopicPattern
+from broker.api.topic_pattern import MAX_PATTERN_BYTES, TopicPattern
 from magnetar.errors import InvalidArgument
 
 
