@@ -1381,7 +1381,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "pulsar_part_acknowledges_others",
         "P4: a consumer acknowledges the messages of a batch that went to another one",
-        ("broker/protocols/pulsar/batch_parts.py", "if is_rest and earlier is None:", "if True:"),
+        ("broker/protocols/pulsar/batch_parts.py", "if is_rest:", "if True:"),
         workload="pulsar",
     ),
     _mutant(

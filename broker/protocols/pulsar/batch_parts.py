@@ -5,7 +5,6 @@ Decision 0058 describes the behaviour of the clients on which this relies.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
 from typing import Final
 
 from broker.api.requests import WHOLE_ENTRY, Delivery, MessagePosition
@@ -24,18 +23,6 @@ JAVA_COMPLETES_PARTS: Final = (4, 2, 4)
 SPARE_ENTRIES: Final = 1_000
 
 
-@dataclass(slots=True)
-class _MostRedelivered:
-    """Among a consumer's parts of one entry, the one that its client can have made dead letters.
-
-    `mask` is 0 if no part was redelivered, or if several have the highest count.
-    """
-
-    count: int = 0
-    mask: int = 0
-    needs_own_ids: bool = False
-
-
 class BatchParts:
     """The parts of batches that one consumer got under their entries' ids."""
 
@@ -49,35 +36,31 @@ class BatchParts:
             on_timeout=self._take_back_unconfirmed,
         )
         self._unconfirmed: dict[Key, None] = {}
-        self._with_gaps: dict[Key, _MostRedelivered] = {}
+        self._with_gaps: set[Key] = set()
         self._prune_at = SPARE_ENTRIES
 
     def form_of(self, delivery: Delivery) -> PartForm:
         """Return the form for a delivery of a shared subscription, and remember it."""
         key = delivery.ledger_id, delivery.entry_id
         if not delivery.skip:
-            self._with_gaps.pop(key, None)
+            self._with_gaps.discard(key)
             return PartForm.BITMAP
         skipped = int.from_bytes(delivery.skip, "little")
         first_ordinal = parse_prefix(delivery.entry)[0].first_ordinal
         is_rest = self._session.are_acknowledged(first_ordinal, skipped)
         by_default = self._client.java_version >= JAVA_ACKNOWLEDGES_BY_INDEX
-        earlier = self._with_gaps.get(key)
-        if is_rest and earlier is None:
+        if is_rest:
+            self._with_gaps.discard(key)
             if self._client.is_cpp_client and delivery.redelivery_count:
                 return PartForm.SINGLES  # it would make dead letters of the skipped messages too
             completes = self._completes_rest(key, default=by_default)
             return PartForm.BITMAP if completes else PartForm.SINGLES
-        if not self._client.java_version or (earlier and earlier.needs_own_ids):
+        # Java can make dead letters of a redelivery, and then acknowledges its whole entry.
+        if not self._client.java_version or delivery.redelivery_count:
             return PartForm.SINGLES
         if not self._relies_on_indexes(key, default=by_default):
             return PartForm.SINGLES
-        part = self._with_gaps.setdefault(key, _MostRedelivered())
-        if delivery.redelivery_count > part.count:
-            part.count = delivery.redelivery_count
-            part.mask = ~skipped
-        elif delivery.redelivery_count == part.count and part.mask != ~skipped:
-            part.mask = 0
+        self._with_gaps.add(key)
         return PartForm.GAPS
 
     def without_acknowledged(self, delivery: Delivery, whole: Outbound) -> Outbound:
@@ -106,7 +89,7 @@ class BatchParts:
 
     def _prune(self) -> None:
         is_tracked = self._session.is_tracked
-        self._with_gaps = {key: part for key, part in self._with_gaps.items() if is_tracked(key)}
+        self._with_gaps = set(filter(is_tracked, self._with_gaps))
         self._unconfirmed = dict.fromkeys(filter(is_tracked, self._unconfirmed))
         self._prune_at = 2 * (len(self._with_gaps) + len(self._unconfirmed)) + SPARE_ENTRIES
 
@@ -122,26 +105,20 @@ class BatchParts:
             if not self._unconfirmed:
                 self._support.stop_waiting()
 
-    def narrowed(self, position: MessagePosition) -> MessagePosition | None:
-        """Return the messages that an acknowledgement stands for, or None if that is unknown."""
+    def may_acknowledge(self, position: MessagePosition) -> bool:
+        """Return False for a whole entry of which the consumer has only a part."""
         if position.batch_mask and not self._support.is_confirmed:
             self._support.confirm()
             self._unconfirmed.clear()
         if position.batch_mask or position.batch_index != WHOLE_ENTRY:
-            return position
+            return True
         key = position.ledger_id, position.entry_id
         self.expect_no_indexes(key)
-        if not self._client.java_version:
-            return position
-        part = self._with_gaps.get(key)
-        if part is None:  # it may have had a part before it reconnected
-            return None if self._session.is_divided(key) else position
-        # Java's client names the whole entry after sending dead letters, instead of returning it.
-        if key in self._session.held:
-            part.needs_own_ids = part.count > 0 and not part.mask
-            others = ~part.mask if part.mask else 0
-            self._session.give_back([replace(position, batch_mask=others)])
-        return replace(position, batch_mask=part.mask) if part.mask else None
+        if key in self._with_gaps:
+            if key in self._session.held:
+                self._session.give_back([position])
+            return False
+        return not (self._client.java_version and self._session.is_divided(key))
 
     def close(self) -> None:
         self._support.cancel_timer()

@@ -474,8 +474,8 @@ class Consumer:
         allowed = []
         refusal = None
         for position in positions:
-            if (narrowed := self._parts.narrowed(position)) is not None:
-                allowed.append(narrowed)
+            if self._parts.may_acknowledge(position):
+                allowed.append(position)
             elif refusal is None:
                 refusal = InvalidArgument(
                     f"the batch {position.ledger_id}:{position.entry_id} is divided among"

@@ -111,17 +111,32 @@ async def test_two_parts_at_one_consumer_are_acknowledged_apart(divided):
     assert (await consumer_stats(first)).backlog == own.bit_count()
 
 
-async def test_dead_letters_acknowledge_only_their_part(divided):
+async def test_dead_letters_acknowledge_only_their_part_also_after_a_reconnect(divided):
     first, second, receipt, own = divided
     first.send("redeliver", consumer_id=1, message_ids=[receipt])
-    assert await next_part(first) == (receipt["entry_id"], own)
+    entry_ids = []
+    received = 0
+    while received < own.bit_count():
+        entry_id, part = await next_part(first)
+        entry_ids.append(entry_id)
+        received += part.bit_count()
 
-    await first.acknowledge(receipt)
     await second.request("close_consumer", stream_id=1)
-    await next_part(first)
-    await first.acknowledge(receipt)  # the client sends this once per dead letter
+    await subscribe_again(first, type=KEY_SHARED, permits=0)
+    await first.acknowledge(*({**receipt, "entry_id": entry_id} for entry_id in entry_ids))
 
     assert (await consumer_stats(first)).backlog == COUNT - own.bit_count()
+
+
+async def test_a_failed_part_keeps_its_id_once_the_other_part_is_acknowledged(divided):
+    first, second, receipt, own = divided
+    await second.acknowledge({**receipt, "pending": [own]})
+
+    first.send("redeliver", consumer_id=1, message_ids=[receipt])
+
+    assert await next_part(first) == (receipt["entry_id"], own)
+    await first.acknowledge(receipt)
+    assert (await consumer_stats(first)).backlog == 0
 
 
 async def test_an_unexplained_acknowledgement_of_a_divided_batch_is_refused(divided):
