@@ -89,7 +89,8 @@ class Session:
     async def close(self) -> None:
         """Delete the run's topics, so that a long test does not slow down."""
         if self.client:
-            await outcome(self.client.close())
+            with suppress(TimeoutError):  # the observations are complete
+                await outcome(self.client.close())
         await self.java.forget()
         for namespace in await self.require("GET", f"namespaces/{self.tenant}"):
             for listing, suffix in (("/partitioned", "/partitions"), ("", "")):
