@@ -189,7 +189,9 @@ async def seek(session: Session, name: str, to: str, pick: int) -> None:
         if "batch" in session.log[number].form:  # Pulsar would skip a batch's acknowledged part
             await message["consumer"].acknowledge(message["object"])
     async with subscription.reconnecting():
-        await subscription.consumers[0].seek(target)
+        # A seek of all partitions adds a receive loop in the client, which can reorder messages.
+        for part in await session.java.partsOf(subscription.consumers[0]):
+            await part.seek(target)
     subscription.backlog = set(range(first, len(session.log)))
     subscription.acknowledged.clear()
 
