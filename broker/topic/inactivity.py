@@ -129,7 +129,8 @@ class Inactivity:
                 (subscription.name, self.last_use_of(subscription))
                 for subscription in topic.durable_subscriptions()
             )
-            activity = replace(activity, subscriptions=times_ms)
+            # Without stored times, they start again after a failover.
+            activity = replace(activity, subscriptions=None if topic.standby else times_ms)
         return activity
 
     def _read_topic(self) -> Activity:

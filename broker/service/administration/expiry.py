@@ -130,9 +130,20 @@ class ExpiryScanner:
     def _due(self, uses: Targets, policies: TopicPolicies) -> list[str]:
         return [key for key, used_ms in uses.items() if self._is_due(key, used_ms, policies)]
 
+    def _stored_uses(self, record: TopicRecord, policies: TopicPolicies) -> Targets | None:
+        """Return the last uses, or None unless the topic was unloaded under the same policies."""
+        if record.unloaded is None:
+            return None
+        activity = record.unloaded.activity
+        counted = (bool(activity.used_ms), activity.subscriptions is not None)
+        is_active = not policies.standby(self._broker.peers.own_name)
+        if counted != (policies.expires_topic, policies.expires_subscriptions and is_active):
+            return None
+        return last_uses(activity, record, policies)
+
     async def _may_delete(self, record: TopicRecord) -> bool:
         policies = await self._cached.policies(TopicName.parse(record.name))
-        uses = _stored_uses(record, policies)
+        uses = self._stored_uses(record, policies)
         return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], policies)
 
     async def _pace(self) -> None:
@@ -147,7 +158,7 @@ class ExpiryScanner:
         if broker.registry.get(name.full) is None:
             if broker.parts.ownership.registration_of(record.owner) is not None:
                 return
-            uses = _stored_uses(record, policies)
+            uses = self._stored_uses(record, policies)
             if uses is not None and not self._due(uses, policies):
                 return
             await self._pace()
@@ -189,7 +200,7 @@ class ExpiryScanner:
         uses: dict[str, int] = {}
         loaded = []
         async for partition in self._partitions(record, self._cached_topics):
-            found = _stored_uses(partition, policies)
+            found = self._stored_uses(partition, policies)
             if found is None:
                 found = await self._ask_owner(partition)
                 loaded.append(TopicName.parse(partition.name))
@@ -257,17 +268,6 @@ class ExpiryScanner:
 
 def _is_on(policies: TopicPolicies) -> bool:
     return policies.delete_inactive_topics or bool(policies.subscription_expiry_ms)
-
-
-def _stored_uses(record: TopicRecord, policies: TopicPolicies) -> Targets | None:
-    """Return the last uses, or None unless the topic was unloaded under the same policies."""
-    if record.unloaded is None:
-        return None
-    activity = record.unloaded.activity
-    counted = (bool(activity.used_ms), activity.subscriptions is not None)
-    if counted != (policies.expires_topic, policies.expires_subscriptions):
-        return None
-    return last_uses(activity, record, policies)
 
 
 def _log_inactive(name: TopicName) -> None:

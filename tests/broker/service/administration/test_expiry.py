@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from broker.service.administration.expiry import ExpiryScanner
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.routed import RoutedTopics
 from broker.settings import BrokerLimits
-from magnetar import Client
+from magnetar import Client, ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
 from metadata import paths
 from metadata.topics import TopicRepository
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
+from tests.broker.topic.replication import clusters as replicated
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
 HOUR_MS = 3_600_000
+WAIT_MS = 30_000
 NAMESPACE = "public/default"
 TOPICS = {"delete_inactive_topics": True, "inactive_topic_ms": "10h"}
 CAUGHT_UP = TOPICS | {"inactive_topic_mode": "subscriptions_caught_up"}
@@ -248,3 +252,92 @@ async def test_nothing_expires_beside_an_older_broker(site, monkeypatch):
     await site.set(TOPICS)
     await site.scan(after_hours=11)
     assert await site.topics() == ["t"]
+
+
+@both_kinds
+async def test_an_open_transaction_keeps_its_topic_and_its_subscription(site, partitions):
+    for name in ("in", "out", "idle"):
+        await site.admin.topics.create(name, partitions)
+    await site.admin.subscriptions.create("in", "idle")
+    consumer = await site.client.subscribe("in", "s")
+    await site.send("in")
+    async with site.client.transaction(timeout=600) as transaction:
+        await consumer.acknowledge(await consumer.receive(WAIT_MS), transaction=transaction)
+        await site.send("out", transaction=transaction)
+        await consumer.close()
+        await site.set(CAUGHT_UP | {"inactive_topic_ms": "1m", "subscription_expiry_ms": "1m"})
+        for name in ("in", "out"):
+            await site.admin.topics.unload(name)
+        for _ in range(2):
+            site.clock.wall_offset_ms += 61_000
+            await site.scan()
+        assert {"in", "out", "idle"}.intersection(await site.topics()) == {"in", "out"}
+        assert await site.admin.subscriptions.list("in") == ("s",)
+    reader = await site.client.create_reader("out")
+    assert (await reader.read_next(WAIT_MS)).data == b"message"
+
+
+@both_kinds
+async def test_the_subscriptions_of_a_dead_letter_topic_stay(site, partitions):
+    await site.admin.topics.create("dead", partitions)
+    await site.admin.subscriptions.create("dead", "audit")
+    policy = DeadLetterPolicy(max_deliveries=1, dead_letter_topic="dead")
+    async with (
+        site.client.create_reader("dead") as reader,
+        site.client.subscribe(
+            "t", "s", consumer_type=ConsumerType.Shared, dead_letter_policy=policy
+        ) as consumer,
+    ):
+        await site.send("t")
+        consumer.negative_acknowledge(await consumer.receive(WAIT_MS))
+        await reader.read_next(WAIT_MS)
+    await site.admin.subscriptions.create("t", "idle")
+    await site.admin.topics.unload("dead")
+    await site.set(CAUGHT_UP | SUBSCRIPTIONS)
+    await site.scan(after_hours=11)
+    assert "idle" not in await site.admin.subscriptions.list("t")
+    assert (await site.admin.subscriptions.stats("dead", "audit")).backlog_messages == 1
+
+
+@both_kinds
+async def test_each_member_of_a_broadcast_group_expires_separately(site, partitions):
+    await site.admin.topics.create("t", partitions)
+    join = partial(site.client.subscribe, "t", "s", consumer_type=ConsumerType.Broadcast)
+    await join(consumer_name="connected")
+    for name in ("gone", "recent"):
+        await (await join(consumer_name=name)).close()
+    await site.send("t")
+    await site.set(SUBSCRIPTIONS)
+    await site.scan(after_hours=6)
+    await (await join(consumer_name="recent")).close()
+    await site.scan(after_hours=6)
+    members = (await site.admin.subscriptions.stats("t", "s")).members
+    backlogs = {member.name: member.backlog_messages for member in members}
+    assert backlogs == {"connected": 1, "recent": 1}
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+@both_kinds
+async def test_the_time_on_standby_does_not_count(partitions, is_loaded):
+    async with replicated.clusters("east", "west", active_cluster="east") as (_, west):
+        admin = west.client.admin
+        broker = west.node.broker
+
+        async def subscriptions(*, after_hours: int) -> tuple[str, ...]:
+            await broker.parts.metadata_cache.catch_up()
+            await broker.parts.maintenance._follow_policies()
+            west.machine.clock.wall_offset_ms += after_hours * HOUR_MS
+            await broker.topic_scanner.expire()
+            return await admin.subscriptions.list("t")
+
+        await west.set(**CAUGHT_UP | SUBSCRIPTIONS)
+        await admin.topics.create("t", partitions)
+        await admin.subscriptions.create("t", "s")
+        assert await subscriptions(after_hours=0) == ("s",)
+        assert await subscriptions(after_hours=11) == ("s",)
+        if not is_loaded:
+            await admin.topics.unload("t")
+        west.machine.clock.wall_offset_ms += 9 * HOUR_MS
+        await west.set(active_cluster="west")
+        assert await subscriptions(after_hours=2) == ("s",)
+        assert await subscriptions(after_hours=11) == ()
