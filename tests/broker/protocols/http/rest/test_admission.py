@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from functools import partial
 
 import aiohttp
 import pytest
 
 from broker.protocols.pulsar.errors import Code
 from magnetar import Client, ConsumerType, DeadLetterPolicy
-from magnetar.errors import InvalidArgument, SubscriptionNotFound
+from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.pulsar.raw import Refused, connected
@@ -195,3 +196,53 @@ async def test_a_constant_policy_accepts_only_its_value(call):
     path = f"{NAMESPACE}/schemaAutoUpdateCompatibilityStrategy"
     await call("PUT", path, "AutoUpdateDisabled")
     assert await call("GET", path) == (200, "AutoUpdateDisabled")
+
+
+async def test_new_policies_and_properties_wait_for_the_end_of_an_upgrade(call, sdk, monkeypatch):
+    admin = sdk.admin
+    await admin.topics.create("t")
+    await admin.subscriptions.create("t", "s")
+    monkeypatch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 13)
+    for policy in (
+        {"auto_create_subscriptions": False},
+        {"clear_backlog_drops_delayed": True},
+        {"delayed_delivery": False},
+        {"encryption_required": True},
+        {"max_delivery_delay_ms": 1},
+    ):
+        for change in (
+            partial(admin.policies.set, policy, topic="t"),
+            partial(admin.policies.set, policy, namespace="public/default"),
+            partial(admin.namespaces.create, "public/new", policies=policy),
+        ):
+            with pytest.raises(NotSupported, match="during an upgrade"):
+                await change()
+    assert "during an upgrade" in str(await call("POST", f"{NAMESPACE}/encryptionRequired", True))
+    for path in (NAMESPACE, f"{TOPIC}/subscription/s"):
+        assert "during an upgrade" in str(await call("PUT", f"{path}/properties", {"a": "1"}))
+        assert await call("GET", f"{path}/properties") == (200, {})
+    async with connected(call.node.pulsar_address) as raw:
+        await raw.subscribe(FULL, subscription_properties=[{"key": "a", "value": "1"}])
+    await admin.topics.unload("t")
+    assert not await admin.subscriptions.properties("t", "s")
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_a_pattern_consumer_waits_for_the_subscription_of_a_new_topic(call, sdk, partitions):
+    await set_policy(call, "autoSubscriptionCreation", {"allowAutoSubscriptionCreation": False})
+    await sdk.admin.topics.create("a1", partitions)
+    with pytest.raises(SubscriptionNotFound, match="auto_create_subscriptions"):
+        await sdk.subscribe(pattern="a.", subscription_name="s")
+    await sdk.admin.subscriptions.create("a1", "s")
+    consumer = await sdk.subscribe(pattern="a.", subscription_name="s")
+
+    await sdk.admin.topics.create("a2", partitions)
+    for _ in range(partitions or 1):
+        with pytest.raises(SubscriptionNotFound, match="default/a2"):
+            await consumer.receive(WAIT_MS)
+    assert not await sdk.admin.subscriptions.list("a2")
+    await sdk.admin.subscriptions.create("a2", "s")
+
+    for topic in ("a1", "a2"):
+        await (await sdk.create_producer(topic)).send(topic.encode())
+        assert (await consumer.receive(WAIT_MS)).data == topic.encode()
