@@ -16,6 +16,9 @@ HELD_MS: Final = 1 << 62
 HELD_RANGE_MS: Final = 1 << 48
 MESSAGE_ID: Final = "rocketmq.id"
 """The property with the id that the producer gave a message."""
+TYPE: Final = "rocketmq.type"
+TRANSACTION: Final = "transaction"
+"""The value of the property `TYPE` in a half message, also after its commit."""
 
 
 def held_until(overdue_ms: int) -> int:

@@ -383,8 +383,8 @@ CATALOG = (
         (
             Change(
                 "broker/topic/subscriptions/cleared.py",
-                "if place[:2] <= through)",
-                "if place[:2] <= (through[0], through[1] + 1))",
+                "place[:2] <= through",
+                "place[:2] <= (through[0], through[1] + 1)",
             ),
         ),
         sites=1,

@@ -12,7 +12,7 @@ import zlib
 from contextlib import suppress
 from typing import Final
 
-from broker.api.half_messages import MESSAGE_ID, HalfMessage, held_until
+from broker.api.half_messages import MESSAGE_ID, TRANSACTION, TYPE, HalfMessage, held_until
 from broker.api.refusal import Refusal
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.errors import Code
@@ -25,7 +25,6 @@ from magnetar.topic import TopicName
 
 PREFIX: Final = "rocketmq."
 ID: Final = MESSAGE_ID
-TYPE: Final = "rocketmq.type"
 KEYS: Final = "rocketmq.keys"
 BORN_HOST: Final = "rocketmq.born_host"
 DELIVER_AT: Final = "rocketmq.deliver_at_ms"
@@ -36,7 +35,6 @@ MAX_ID_CHARACTERS: Final = 128
 MAX_PROPERTIES_BYTES: Final = 64 << 10
 MAX_TIME_MS: Final = 253_402_300_799_999
 """The end of the year 9999, where the protocol's timestamps end."""
-_TRANSACTION: Final = "transaction"
 _HASHES: Final = {pb.MD5: "md5", pb.SHA1: "sha1"}
 
 
@@ -82,7 +80,7 @@ def outgoing(
     elif kind == pb.TRANSACTION:
         own_ms = _checked_ms("the recovery time", system.orphaned_transaction_recovery_duration)
         deliver_at_ms = held_until(now_ms + (own_ms or check_after_ms))
-        properties[TYPE] = _TRANSACTION
+        properties[TYPE] = TRANSACTION
     return OutgoingMessage(
         _body(message, max_body_bytes),
         properties,
@@ -183,7 +181,7 @@ def incoming(
         message_group=stored.key or None,
         trace_context=properties.get(TRACE_CONTEXT),
     )
-    if properties.get(TYPE) == _TRANSACTION:
+    if properties.get(TYPE) == TRANSACTION:
         system.message_type = pb.TRANSACTION
     elif DELIVER_AT in properties:
         with suppress(ValueError):

@@ -60,6 +60,11 @@ async def clearing_targets(topic: Topic, resolver: PolicyResolver) -> Targets:
         messages=topic.schedule.unlogged,
         fired=topic.log.fired.sequence + 1,
     )
+    # A decision during the count leaves `messages` too high, which affects only the statistics.
+    undecided = await topic.schedule.half_messages.count_through(last)
+    if undecided >= waiting.messages:
+        return targets
+    waiting = waiting._replace(messages=waiting.messages - undecided)
     return targets | dict(zip(_KEYS, waiting, strict=True))
 
 

@@ -6,7 +6,7 @@ sort key that the message had while it was undecided, so the first decision stan
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from broker.api.half_messages import (
@@ -22,7 +22,7 @@ from broker.api.half_messages import (
 )
 from broker.topic.schedule.core import State
 from broker.topic.schedule.interface import ScheduleResult
-from broker.topic.schedule.records import BatchScheduled, decode_schedule_record
+from broker.topic.schedule.records import BatchScheduled, Target, decode_schedule_record
 from broker.topic.schedule.requests import Requests, cursor_at, parse_cursor
 from broker.topic.schedule.runs.due import Due
 from ledger.position import Position
@@ -34,6 +34,7 @@ from magnetar.scheduled_id import ScheduledId
 if TYPE_CHECKING:
     from broker.topic.schedule.schedule import Schedule
 
+COUNT_STEP: Final = 1_000
 PAGE_MESSAGES: Final = 100
 PAGE_BYTES: Final = 1 << 20
 """Only a page with a single message can be larger."""
@@ -98,6 +99,19 @@ class HalfMessages:
         listed = await self._schedule.waiting(ScheduleMark(HELD_MS, -1), limit, convert)
         return [one for mark, one in listed if is_held(mark.due_ms)]
 
+    async def count_through(self, last: Position) -> int:
+        """Return the number of undecided half messages in the records up to `last`."""
+        through = (last.ledger_id, last.entry_id)
+        after = ScheduleMark(HELD_MS, -1)
+        count = 0
+        while page := await self._schedule.waiting(after, COUNT_STEP, lambda _, due: due.name):
+            count += sum(is_held(mark.due_ms) and place[:2] <= through for mark, place in page)
+            if len(page) < COUNT_STEP:
+                break
+            after = page[-1][0]
+            await self._clock.sleep(0)
+        return count
+
     async def overdue(self, partition: int, page: str) -> OverduePage:
         """Return undecided half messages, those that are overdue for the longest time first."""
         self._schedule.refuse_if_closing()
@@ -124,6 +138,11 @@ class HalfMessages:
             found.append(message)
             after = mark
         return OverduePage(found, cursor_at(after) if found else "")
+
+
+def delayed_places(targets: Iterable[Target]) -> list[SchedulePlace]:
+    """Return the ids of the targets that are not half messages."""
+    return [target.place for target in targets if not is_held(target.mark.due_ms)]
 
 
 def _has(view: EntryView, index: int, properties: Mapping[str, str]) -> bool:

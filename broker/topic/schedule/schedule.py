@@ -23,7 +23,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.share import Account
 from broker.topic.schedule.compaction import Compactor
 from broker.topic.schedule.core import NOTHING, Known, ScheduleCore, Taken
-from broker.topic.schedule.half_messages import HalfMessages
+from broker.topic.schedule.half_messages import HalfMessages, delayed_places
 from broker.topic.schedule.interface import SchedulePage, ScheduleResult
 from broker.topic.schedule.late import LateMessageMover
 from broker.topic.schedule.loading import BlockLoader
@@ -224,7 +224,7 @@ class Schedule:
             self._replication.record_stored(position, new_messages, record.header.copied)
             if isinstance(record, Cancelled):
                 self._replication.cancellation_stored(target.place for target in record.targets)
-                self._departures.cancelled(position, [target.place for target in record.targets])
+                self._departures.cancelled(position, delayed_places(record.targets))
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
         self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
@@ -325,7 +325,7 @@ class Schedule:
         self.core.cancel(targets)
 
         def stored(position: Position) -> None:
-            self._departures.cancelled(position, [target.place for target in targets])
+            self._departures.cancelled(position, delayed_places(targets))
             self._counters.cancelled_messages += len(targets)
             self._replication.cancellation_stored(target.place for target in targets)
 
@@ -506,7 +506,7 @@ class Schedule:
                 after = entry.position
                 record = decode_schedule_record(entry.body)
                 if after <= last and isinstance(record, Cancelled):
-                    yield [target.place for target in record.targets]
+                    yield delayed_places(record.targets)
 
     # --- freeing space
 

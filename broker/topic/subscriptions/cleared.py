@@ -22,16 +22,18 @@ class Cleared:
         self._dropped = OrdinalBitmap()
         """The messages that were dropped since the last checkpoint."""
 
-    def take(self, places: Sequence[SchedulePlace]) -> int:
+    def take(self, places: Sequence[SchedulePlace | None]) -> int:
         """Count messages that have left the schedule, and return a bitmap of the cleared ones."""
         through = self.record.through
-        mask = sum(1 << index for index, place in enumerate(places) if place[:2] <= through)
+        mask = sum(
+            1 << index for index, place in enumerate(places) if place and place[:2] <= through
+        )
         if mask:
             waiting = max(self.record.waiting - mask.bit_count(), 0)
             self.record = replace(self.record, waiting=waiting)
         return mask
 
-    def fired(self, first_ordinal: int, places: Sequence[SchedulePlace]) -> int:
+    def fired(self, first_ordinal: int, places: Sequence[SchedulePlace | None]) -> int:
         """Do `take` for an entry of the log. The caller acknowledges the result."""
         if mask := self.take(places):
             self._dropped.add_mask(first_ordinal, mask)

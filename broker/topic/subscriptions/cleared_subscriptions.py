@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
+from broker.api.half_messages import TRANSACTION, TYPE
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.state_records import DelayedCleared, StateRecord
 from broker.topic.subscriptions.cleared import Cleared
@@ -13,13 +14,19 @@ from ledger.position import Position
 from magnetar.entry import EntryView, SchedulePlace, parse_prefix
 
 
-def fired_places(body: bytes) -> list[SchedulePlace]:
-    """Return the ids of an entry's messages, if they came from this topic's schedule."""
+def fired_places(body: bytes) -> list[SchedulePlace | None]:
+    """Return the ids of an entry's messages, if they came from this topic's schedule.
+
+    A committed half message has None, because clearing a backlog does not drop it.
+    """
     prefix, batch = parse_prefix(body)
     if prefix.mark is None:
         return []
     view = EntryView(batch, verify=False)
-    return [place for index in range(view.count) if (place := view.origin(index).scheduled)]
+    return [
+        None if view.properties(index).get(TYPE) == TRANSACTION else view.origin(index).scheduled
+        for index in range(view.count)
+    ]
 
 
 class ClearedSubscriptions:

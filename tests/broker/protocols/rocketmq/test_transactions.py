@@ -178,3 +178,30 @@ async def test_policies_on_delays_leave_half_messages_alone(raw, sdk, policy):
     assert bodies(await raw.take("limited")) == [b"other"]
     await raw.end("limited", transaction)
     assert bodies(await raw.take("limited")) == [b"half"]
+
+
+@pytest.mark.parametrize("is_reloaded", [False, True])
+async def test_clearing_a_backlog_leaves_half_messages_alone(raw, sdk, is_reloaded):
+    admin = sdk.admin
+    await admin.policies.set({"clear_backlog_drops_delayed": True}, topic="t")
+    committed = await raw.send_half("t", b"committed")
+    rolled_back = await raw.send_half("t", b"rolled back")
+    await admin.subscriptions.create("t", "s")
+    async with sdk.create_producer("t") as producer:
+        delayed = await producer.send(b"delayed", deliver_after=3_600)
+
+    async def figures() -> tuple[int, int, int]:
+        if is_reloaded:
+            await admin.topics.unload("t")
+        stats = await admin.topics.stats("t")
+        [subscription] = (found for found in stats.subscriptions if found.name == "s")
+        return stats.messages, subscription.backlog_messages, subscription.scheduled_messages
+
+    assert await admin.subscriptions.clear_backlog("t", "s") == 1
+    assert await figures() == (0, 0, 2)
+    await raw.end("t", rolled_back, pb.ROLLBACK)
+    await raw.end("t", committed)
+    await eventually(figures, (1, 1, 0))
+    await admin.schedule.move("t", delayed, 1)
+    await eventually(figures, (2, 1, 0))
+    assert [found.data for found in await admin.subscriptions.peek("t", "s", 9)] == [b"committed"]
