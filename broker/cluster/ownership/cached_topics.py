@@ -56,6 +56,13 @@ class CachedTopics:
         """Return the full names of a namespace's topics that have policies of their own."""
         return await self._policies.topics(tenant, namespace)
 
+    async def own_policy_names(self, name: TopicName) -> set[str]:
+        try:
+            record, _ = await self._policies.get_topic(name.base.full)
+        except NotFound:
+            return set()
+        return set(record.policies)
+
     async def inherited_policies(self, tenant: str, namespace: str) -> TopicPolicies:
         """Return the policies of a topic without its own, such as any non-persistent topic."""
         return await self._resolver.resolve(TopicName(False, tenant, namespace, "any"))

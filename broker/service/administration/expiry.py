@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from broker.access.context import acting_as
+from broker.access.rules import PROTECTED_POLICIES
 from broker.api.internal_topics import EXCHANGE_PREFIX, is_reserved
 from broker.api.requests import SYSTEM
 from broker.cluster.ownership.ownership import preferred
@@ -22,7 +23,7 @@ from broker.service.broker import Broker
 from broker.topic.inactivity import WHOLE_TOPIC, last_uses
 from magnetar.errors import MagnetarError, NotFound, ResourceInUse
 from magnetar.topic import TopicName
-from metadata.activity import running_since_ms
+from metadata.activity import KEPT, running_since_ms
 from metadata.levels import INACTIVITY
 from metadata.operations import OperationKind, Targets
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
@@ -98,7 +99,7 @@ class ExpiryScanner:
         return chosen is not None and chosen.broker_id == broker.settings.broker_id
 
     async def _check(self, name: TopicName) -> None:
-        policies = await self._cached.policies(name)
+        policies = await self._policies(name)
         if not _is_on(policies):
             return
         try:
@@ -130,6 +131,14 @@ class ExpiryScanner:
     def _due(self, uses: Targets, policies: TopicPolicies) -> list[str]:
         return [key for key, used_ms in uses.items() if self._is_due(key, used_ms, policies)]
 
+    async def _policies(self, name: TopicName) -> TopicPolicies:
+        """Return the policies. A topic that only a superuser may delete never becomes inactive."""
+        policies = await self._cached.policies(name)
+        is_guarded = policies.expires_topic and self._broker.settings.access.protect_limits
+        if is_guarded and PROTECTED_POLICIES & await self._cached.own_policy_names(name):
+            return replace(policies, inactive_topic_ms=KEPT)
+        return policies
+
     def _stored_uses(self, record: TopicRecord, policies: TopicPolicies) -> Targets | None:
         """Return the last uses, or None unless the topic was unloaded under the same policies."""
         if record.unloaded is None:
@@ -142,7 +151,7 @@ class ExpiryScanner:
         return last_uses(activity, record, policies)
 
     async def _may_delete(self, record: TopicRecord) -> bool:
-        policies = await self._cached.policies(TopicName.parse(record.name))
+        policies = await self._policies(TopicName.parse(record.name))
         uses = self._stored_uses(record, policies)
         return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], policies)
 
@@ -175,7 +184,7 @@ class ExpiryScanner:
                 await topic.delete_subscription(subscription.name)
                 _log_expired(name, subscription.name, backlog, policies)
         topic.refuse_if_closing()
-        if WHOLE_TOPIC in self._due(topic.inactivity.last_uses(), topic.policies):
+        if WHOLE_TOPIC in self._due(topic.inactivity.last_uses(), policies):
             await broker.unload(topic)
             await self._delete_plain(name)
 

@@ -70,6 +70,29 @@ async def test_protected_limits_are_for_superusers(made) -> None:
         await root.admin.topics.delete(ORDERS)
 
 
+@pytest.mark.parametrize("is_protected", [False, True])
+async def test_a_topic_with_protected_limits_is_not_deleted_as_inactive(made, is_protected) -> None:
+    async with (
+        made.broker("b1", access=access(protect_limits=is_protected)) as node,
+        client(node, "root") as root,
+        client(node, "boss") as boss,
+    ):
+        await prepare(node)
+        at_once = {"delete_inactive_topics": True, "inactive_topic_ms": 0}
+        await boss.admin.namespaces.create("shop/idle", policies=at_once)
+        await boss.admin.topics.create("shop/idle/free")
+        limited = {"persistent://shop/idle/plain": 0, "persistent://shop/idle/partitioned": 2}
+        for topic, partitions in limited.items():
+            await boss.admin.topics.create(topic, partitions)
+            await root.admin.policies.set({"publish_rate_messages": 10}, topic=topic)
+
+        for _ in range(2):
+            await node.broker.topic_scanner.expire()
+
+        left = await node.broker.catalog.sizes("shop", "idle")
+        assert set(left) == (set(limited) if is_protected else set())
+
+
 async def test_limits_are_not_protected_by_default(made) -> None:
     async with (
         made.broker("b1", access=access()) as node,

@@ -340,4 +340,6 @@ async def test_the_time_on_standby_does_not_count(partitions, is_loaded):
         west.machine.clock.wall_offset_ms += 9 * HOUR_MS
         await west.set(active_cluster="west")
         assert await subscriptions(after_hours=2) == ("s",)
+        # That scan skips the topic if replication is just loading it.
+        assert await subscriptions(after_hours=0) == ("s",)
         assert await subscriptions(after_hours=11) == ()
