@@ -282,7 +282,6 @@ class Consumer:
             time_ms = max(self._client.broker.clock.wall_ms() - request.start_ago_s * 1000, 1)
         elif request.HasField("start") and not request.durable:
             start = start_position(request.start)
-        properties = {text(pair.key): text(pair.value) for pair in request.subscription_properties}
         return OpenConsumer(
             topic=name.full,
             subscription=subscription,
@@ -308,7 +307,7 @@ class Consumer:
                 request.type == SubscriptionKind.KEY_SHARED
                 and request.key_shared.allows_out_of_order
             ),
-            properties=changed_properties((), properties, "subscription"),
+            properties=_properties(request),
         )
 
     # --- delivering
@@ -664,6 +663,16 @@ def _check_supported(request: pb.Subscribe) -> None:
         raise InvalidArgument("the subscription name is missing")
     if request.type not in TYPES:
         raise NotSupported(f"unknown subscription type {request.type}")
+
+
+def _properties(request: pb.Subscribe) -> tuple[tuple[str, str], ...]:
+    """Return none if they cannot be stored, because release 0.4 accepted such a consumer."""
+    try:
+        wanted = {text(pair.key): text(pair.value) for pair in request.subscription_properties}
+        return changed_properties((), wanted, "subscription")
+    except (InvalidArgument, InvalidFrame) as error:
+        _log.warning("ignored the properties from a consumer of %r: %s", request.topic, error)
+        return ()
 
 
 def _hash_ranges(request: pb.Subscribe) -> HashRanges | None:

@@ -172,6 +172,13 @@ async def test_the_first_consumer_gives_a_subscription_its_properties(call, sdk)
     assert await sdk.admin.subscriptions.properties("t", "s") == {"a": "1"}
 
 
+async def test_a_consumer_with_too_large_properties_connects_as_in_release_0_4(call, sdk, caplog):
+    async with connected(call.node.pulsar_address) as raw:
+        await raw.subscribe(FULL, subscription_properties=[{"key": "a", "value": "x" * 5_000}])
+    assert await sdk.admin.subscriptions.properties("t", "s") == {}
+    assert "properties are too large: 5001 bytes" in caplog.text
+
+
 async def test_a_reset_can_exclude_its_position(call, sdk):
     await sdk.admin.topics.create("t")
     await sdk.admin.subscriptions.create("t", "s")
