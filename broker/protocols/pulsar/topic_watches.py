@@ -2,12 +2,14 @@
 
 Java's client also accepts patterns that the broker cannot evaluate, such as those with look-around.
 Their watchers get updates with a wrong hash. The client then asks to reconcile, which is refused,
-and so it lists the namespace and applies the pattern itself.
+and so it lists the namespace and applies the pattern itself. An older client ignores the hash, and
+stops polling once it has a watcher, so it gets none.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -20,10 +22,14 @@ from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import partition_names
+from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 from metadata.store import Cancel
 
 UNKNOWN_HASH: Final = "unknown"
+JAVA_RECONCILES: Final = (4, 2, 4)
+
+_log = logging.getLogger(__name__)
 
 
 class TopicWatches:
@@ -55,6 +61,13 @@ class TopicWatches:
                 on_topics=watcher.on_topics,
                 ended=watcher.on_ended,
             )
+            if not watcher.pattern and self._client.java_version < JAVA_RECONCILES:
+                refusal = NotSupported(
+                    f"cannot watch the pattern {quoted(text(request.pattern))}, so the client finds"
+                    " new topics late; subscribe at the earliest position, or use RE2's syntax"
+                )
+                _log.warning("%s", refusal)
+                raise refusal
             await watcher.announce(request)
         except Exception:
             watcher.opening = None

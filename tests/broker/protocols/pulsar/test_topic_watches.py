@@ -63,7 +63,7 @@ async def test_the_lookup_of_a_pattern_creates_no_topic():
 async def test_the_client_is_made_to_evaluate_a_pattern_with_look_around():
     pattern = f"{IN}(?!.*-DLQ).*"
     async with broker() as (node, sdk):
-        async with connected(node.pulsar_address) as raw:
+        async with connected(node.pulsar_address, client_version="Pulsar-Java-v4.2.4") as raw:
             assert (await watch(raw, pattern, topics_hash="mine")).topics_hash == "mine"
             assert await change(raw) == ([], [])
             await sdk.admin.topics.create("orders-DLQ")
@@ -71,6 +71,17 @@ async def test_the_client_is_made_to_evaluate_a_pattern_with_look_around():
             assert await change(raw) == ([], [])
             assert await refusal(watch(raw, pattern)) is Code.NOT_ALLOWED
         await eventually(lambda: node.broker.parts.topic_watches.watchers == 0)
+
+
+async def test_an_older_client_is_refused_such_a_pattern_so_that_it_keeps_polling(caplog):
+    async with (
+        broker() as (node, _),
+        connected(node.pulsar_address, client_version="Pulsar-Java-v3.0.7") as raw,
+    ):
+        assert await refusal(watch(raw, f"{IN}(?!.*-DLQ).*")) is Code.NOT_ALLOWED
+        assert "subscribe at the earliest position" in caplog.text
+        assert node.broker.parts.topic_watches.watchers == 0
+        await watch(raw, f"{IN}.*")
 
 
 async def test_a_watch_needs_a_grant_and_ends_with_it(made):
