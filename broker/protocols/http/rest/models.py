@@ -278,6 +278,15 @@ class DelayedDelivery(Model):
     tick_time: Count = 1_000
     max_delivery_delay_in_millis: Limit = 0
 
+    @model_validator(mode="before")
+    @classmethod
+    def _accept_go_name(cls, given: object) -> object:
+        """Go's admin client has its own name for the maximum."""
+        if isinstance(given, dict) and "maxDelayInMillis" in given:
+            given = dict(given)
+            given.setdefault("maxDeliveryDelayInMillis", given.pop("maxDelayInMillis"))
+        return given
+
 
 class NamespacePolicies(Checked):
     """The policies of a namespace, with Pulsar's field names. Unset policies are omitted."""

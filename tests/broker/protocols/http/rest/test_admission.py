@@ -59,6 +59,12 @@ def delays(*, active: bool) -> dict[str, object]:
     return {"active": active, "tickTime": 50, "maxDeliveryDelayInMillis": 60_000}
 
 
+async def test_the_maximum_delay_is_accepted_under_its_name_in_go(call):
+    body = {"active": True, "tickTime": 50, "maxDelayInMillis": 60_000}
+    assert (await call("POST", f"{NAMESPACE}/delayedDelivery", body))[0] == 204
+    assert await call("GET", f"{NAMESPACE}/delayedDelivery") == (200, delays(active=True))
+
+
 async def test_a_connected_producer_follows_the_policy_on_delays(call, sdk):
     consumer = await sdk.subscribe("t", "s")
     producer = await sdk.create_producer("t")

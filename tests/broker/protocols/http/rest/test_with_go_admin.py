@@ -36,12 +36,8 @@ EXPECTED_FAILURES = {
     ],
     "the route replicatorDispatchRate": ["TestReplicatorDispatchRate"],
     "a policy that Magnetar lacks": [
-        "TestAutoSubscriptionCreation",
         "TestDeduplicationSnapshotInterval",
         "TestNamespaces_BookieAffinityGroup",
-        "TestNamespaces_GetSubscriptionExpirationTime",
-        "TestNamespaces_SetSubscriptionExpirationTime",
-        "TestTopics_DelayedDelivery",
     ],
     "relativeToPublishRate": ["TestSubscriptionDispatchRate"],
     "grants on single subscriptions": ["TestRevokeSubPermission"],
@@ -50,13 +46,10 @@ EXPECTED_FAILURES = {
         "TestUpdateDynamicConfigurationEscapedValueE2E",
         "TestUpdateDynamicConfigurationWithCustomURL",
     ],
-    "to change the properties of a topic or namespace": [
-        "TestNamespaces_Properties",
-        "TestTopics_Properties",
-    ],
     "Pulsar's exact words in a refusal": [
         "TestNamespaces_SetMaxTopicsPerNamespace",
         "TestNamespaces_SetSchemaCompatibilityStrategy",
+        "TestNamespaces_SetSubscriptionExpirationTime",
         "TestSetTopicAutoCreation",
     ],
 }
