@@ -22,6 +22,7 @@ from broker.topic.dispatch.shares import Pace, divide
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.dispatch.throttle import DispatchThrottle
 from broker.topic.dispatch.waiting import Wait, Waiting
+from broker.topic.log.chunk_positions import chunk_in
 from broker.topic.log.cut_entry import (
     OpenedEntry,
     converted,
@@ -355,7 +356,11 @@ class Sender:
                 pieces = self.unsent
             if entry is not None and entry.turn_ordinal > pieces[0].ordinal:
                 return pieces
-        if entry is None or (self.redeliveries and not keeps_order):
+        if entry is None:
+            return pieces
+        if self.redeliveries and not (
+            keeps_order or _is_later_chunk(self.redeliveries[0], entry.key)
+        ):
             return pieces
         body = self.cache.get(entry.key)
         if body is None:
@@ -401,7 +406,9 @@ class Sender:
         """Return whether a piece is sent before the waiting messages of this priority and entry."""
         if piece.entry.priority != priority:
             return piece.entry.priority > priority
-        return not piece.fresh and (piece.key < key or not self.is_queue)
+        if piece.fresh or _is_later_chunk(piece, key):
+            return False
+        return piece.key < key or not self.is_queue
 
     def put_back_redeliveries(self) -> None:
         """Let the queued redeliveries wait again, so that earlier messages that return go first."""
@@ -571,3 +578,8 @@ class Sender:
 
 def _bound(policy: int) -> int:
     return policy if policy > 0 else NO_BOUND
+
+
+def _is_later_chunk(piece: Piece, key: Key) -> bool:
+    """Return whether a piece must follow an entry. Clients discard a chunk that comes too early."""
+    return key < piece.key and chunk_in(piece.entry) is not None

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from broker.api.requests import SubscriptionKind
 from broker.protocols.pulsar.consumers import CUMULATIVE
 from broker.topic.dispatch.chunk_tracker import MAX_CHUNKS
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
@@ -275,3 +276,17 @@ async def test_an_unfinished_message_holds_nothing_back_after_a_resize(served, k
     assert (before.data, (await consumer.receive(WAIT_MS)).data) == (B, b"x")
     await send_chunks(node, "a2", f"{TOPIC}-partition-0")
     assert (await consumer.receive(WAIT_MS)).data == A
+
+
+@pytest.mark.parametrize("kind", [SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED])
+async def test_chunks_stay_in_order_if_a_consumer_leaves_during_their_redelivery(served, kind):
+    node, _ = served
+    await send_chunks(node, "a0 a1 a2")
+    async with connected(node.pulsar_address) as client:
+        for permits in (3, 1, 3):
+            await client.subscribe(TOPIC, permits=permits, type=kind)
+            batches = [(await client.next("deliver"))[2] for _ in range(permits)]
+            await client.request("close_consumer", stream_id=1)
+            client.unread.clear()
+
+            assert [pulsar.split(batch)[0].chunk_index for batch in batches] == [*range(permits)]
