@@ -25,6 +25,7 @@ def row(setting: Setting) -> str:
 
 
 def test_the_reference_shows_every_setting_as_it_is() -> None:
-    shown = [line for line in REFERENCE.read_text().splitlines() if line.startswith("| `")]
+    first_section = REFERENCE.read_text().partition("\n## ")[0]
+    shown = [line for line in first_section.splitlines() if line.startswith("| `")]
 
     assert shown == [row(setting) for setting in SETTINGS]
