@@ -302,7 +302,8 @@ async def test_a_role_may_do_nothing_in_another_tenant(world: World) -> None:
     async with world.visitor(tenant_of(own)) as visitor:
         await visitor.until(tenant_of(own), "topics")
         for name, page in (await every_page(visitor, **names_of(other))).items():
-            assert page.status == (403 if PAGES[name].scope else 200), name
+            is_refused = PAGES[name].scope or name == "events"  # which needs a superuser
+            assert page.status == (403 if is_refused else 200), name
         for name, page in (await every_page(visitor)).items():
             assert tenant_of(other) not in page.html, name
         form = (await visitor.get("")).form("sign-out")[1]

@@ -78,6 +78,8 @@ async def test_two_brokers_give_the_same_responses() -> None:
                     number=1,
                     version=0,
                     milliseconds=1,
+                    offset=0,
+                    key="absent",
                     **dict.fromkeys(ABSENT, "absent"),
                 )
                 status, answer = await first("GET", path, allow_redirects=False)
