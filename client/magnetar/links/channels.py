@@ -180,7 +180,9 @@ class Channels:
         return call
 
     def _stream_ended(self, call: Any) -> None:
-        self._ended(self._streams.pop(call))
+        # After a failed write, gRPC can report the end twice.
+        if (channel := self._streams.pop(call, None)) is not None:
+            self._ended(channel)
 
     async def _close(self, channel: grpc.aio.Channel) -> None:
         # Older releases of grpcio leave the streams of a closed channel running.
