@@ -61,10 +61,11 @@ class TopicWatches:
                 on_topics=watcher.on_topics,
                 ended=watcher.on_ended,
             )
-            if not watcher.pattern and self._client.java_version < JAVA_RECONCILES:
+            if not watcher.is_exact and self._client.java_version < JAVA_RECONCILES:
                 refusal = NotSupported(
                     f"cannot watch the pattern {quoted(text(request.pattern))}, so the client finds"
                     " new topics late; subscribe at the earliest position, or use RE2's syntax"
+                    " and begin the pattern with persistent://"
                 )
                 _log.warning("%s", refusal)
                 raise refusal
@@ -95,7 +96,7 @@ class _Watcher:
         self._id = watcher_id
         self.pattern = full_name_pattern(pattern)
         # For a pattern without a scheme, the client applies flags that it does not send.
-        self._is_exact = bool(self.pattern) and "://" in pattern
+        self.is_exact = bool(self.pattern) and "://" in pattern
         self._topics: set[str] = set()
         self._listed = asyncio.Event()
         self._error: MagnetarError | None = None
@@ -109,17 +110,17 @@ class _Watcher:
             raise self._error
         self.is_announced = True
         self._respond(request)
-        if not self._is_exact:
+        if not self.is_exact:
             self._send_update(added=(), deleted=())
 
     async def reconcile(self, request: pb.WatchTopics) -> None:
-        if not self._is_exact:
+        if not self.is_exact:
             raise NotSupported("the broker cannot evaluate this pattern; list the topics instead")
         self._respond(request)
 
     def _respond(self, request: pb.WatchTopics) -> None:
         known_hash = text(request.topics_hash)
-        topics_hash = hash_of(self._topics) if self._is_exact else known_hash
+        topics_hash = hash_of(self._topics) if self.is_exact else known_hash
         self._client.send(
             "topics_watched",
             request_id=request.request_id,
@@ -142,7 +143,7 @@ class _Watcher:
             watcher_id=self._id,
             added=sorted(added),
             deleted=sorted(deleted),
-            topics_hash=hash_of(self._topics) if self._is_exact else UNKNOWN_HASH,
+            topics_hash=hash_of(self._topics) if self.is_exact else UNKNOWN_HASH,
         )
 
     def on_ended(self, error: MagnetarError) -> None:

@@ -101,3 +101,12 @@ async def test_a_watch_needs_a_grant_and_ends_with_it(made):
 
             await raw.until_closed()
         await eventually(lambda: node.broker.parts.topic_watches.watchers == 0)
+
+
+async def test_an_older_client_keeps_polling_if_its_pattern_can_have_unsent_flags():
+    async with (
+        broker() as (node, _),
+        connected(node.pulsar_address, client_version="Pulsar-Java-v4.0.1") as raw,
+    ):
+        assert await refusal(watch(raw, "public/default/orders.*")) is Code.NOT_ALLOWED
+        assert (await watch(raw, f"{IN}orders.*")).topics_hash == hash_of([])
