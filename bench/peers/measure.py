@@ -5,23 +5,32 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Sequence
+from array import array
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from bench.children import read_figures
 from bench.magnetar_rows import next_number, resident_mb
-from bench.peers.load import KEYS, READY, Counter, Phase, open_counters
+from bench.peers import bottleneck
+from bench.peers.clients.java import JavaClients
+from bench.peers.counters import Counter, Phase, State, open_counters, read_latencies_ns
 from bench.peers.servers import System
-from bench.peers.workloads import Workload
+from bench.peers.workloads import KEYS, Workload
 from bench.percentiles import Figures
 from bench.profile import processor_s
 from server.local.commands import tree_environment
 from server.local.processes import Child, ProcessFailed, start
 
-WARM_UP_S: Final = 1.0
+WARM_UP_S: Final = 1.5
 LIMIT_S: Final = 120.0
+
+
+class Measured(NamedTuple):
+    """The figures of a run, and its latencies by role."""
+
+    figures: Figures
+    latencies_ns: Mapping[str, array[int]]
 
 
 class _Sample(NamedTuple):
@@ -31,81 +40,151 @@ class _Sample(NamedTuple):
     broker_cpu_s: float
     client_cpu_s: float
     written_bytes: int
+    idle_s: float
+    disk_busy_s: float
+    server_threads_s: Mapping[str, float]
+    client_threads_s: Mapping[str, float]
 
 
-def measure(system: System, workload: Workload, folder: Path, seconds: float) -> Figures:
-    """Run the workload on a new topic, and return its figures. Raises ProcessFailed."""
-    topic = f"bench-{next_number()}"
-    counters = open_counters(folder / topic)
-    clients: list[Child] = []
-    with system.topic(topic, workload.partitions), ExitStack() as stack:
+class _Run:
+    """The clients of one workload on one topic."""
 
-        def start_client(role: str) -> Child:
-            command = [sys.executable, "-m", "bench.peers.load", role, system.client]
-            command += [system.address, topic, workload.name, str(folder / topic)]
-            variables = {**tree_environment(), **system.environment}
-            clients.append(child := start(role, command, folder / f"{topic}-{role}.log", variables))
+    def __init__(
+        self, system: System, workload: Workload, path: Path, java: JavaClients | None
+    ) -> None:
+        self._system = system
+        self._workload = workload
+        self._path = path
+        self._java = java
+        self._clients: dict[str, Child] = {}
+        self.counters = open_counters(path)
+
+    def start(self, role: str, stack: ExitStack) -> None:
+        system = self._system
+        topic = self._path.name
+        if system.client == "magnetar":
+            command = [sys.executable, "-m", "bench.peers.clients.sdk", role, system.address]
+            command += [topic, self._workload.name, str(self._path)]
+            log = self._path.with_name(f"{topic}-{role}.log")
+            child = start(role, command, log, {**tree_environment(), **system.environment})
             stack.callback(child.kill)
-            child.wait_until_ready(READY, LIMIT_S)
-            return child
+        else:
+            assert self._java is not None
+            self._java.start(role, system, topic, self._workload, self._path)
+            child = self._java.child
+        self._clients[role] = child
+        self.wait_for(lambda: self._state_of(role) != State.STARTING)
 
-        def sample(counter: Counter) -> _Sample:
-            return _Sample(
-                time.monotonic(),
-                counters[counter],
-                _cpu_s(system.pids),
-                _cpu_s(system.broker_pids),
-                _cpu_s([one.pid for one in clients if one.alive]),
-                _written_bytes(system.pids),
-            )
+    def finish(self, role: str) -> array[int]:
+        """Wait until a role has ended, and return its latencies."""
+        self.wait_for(lambda: self._state_of(role) == State.DONE)
+        del self._clients[role]
+        return read_latencies_ns(self._path, role)
 
-        if workload.consumed:
-            start_client("consumer")
-        producer = start_client("producer")
-        counted = Counter.CONSUMED if workload.consumed else Counter.CONFIRMED
+    def set_phase(self, phase: Phase) -> None:
+        self.counters[Counter.PHASE] = phase
+
+    def wait_for(self, condition: Callable[[], bool]) -> None:
+        deadline_s = time.monotonic() + LIMIT_S
+        while True:
+            for role, client in self._clients.items():
+                has_exited = not client.alive and self._state_of(role) != State.DONE
+                has_failed = has_exited or self._state_of(role) == State.FAILED
+                if has_failed or time.monotonic() > deadline_s:
+                    raise ProcessFailed(f"the {role} failed or hangs: {client.log_end()}")
+            if condition():
+                return
+            time.sleep(0.005)
+
+    def _state_of(self, role: str) -> int:
+        return self.counters[Counter[role.upper()]]
+
+    def sample(self, counter: Counter) -> _Sample:
+        clients = [*{client.pid for client in self._clients.values()}]
+        return _Sample(
+            time_s=time.monotonic(),
+            messages=self.counters[counter],
+            server_cpu_s=_cpu_s(self._system.pids),
+            broker_cpu_s=_cpu_s(self._system.broker_pids),
+            client_cpu_s=_cpu_s(clients),
+            written_bytes=_written_bytes(self._system.pids),
+            idle_s=bottleneck.idle_s(),
+            disk_busy_s=bottleneck.disk_busy_s(self._path.parent),
+            server_threads_s=bottleneck.threads_cpu_s(self._system.pids),
+            client_threads_s=bottleneck.threads_cpu_s(clients),
+        )
+
+
+def measure(
+    system: System, workload: Workload, folder: Path, seconds: float, java: JavaClients | None
+) -> Measured:
+    """Run the workload on a new topic. With consumers, the rate is that of their deliveries.
+
+    Raises ProcessFailed, also if a subscription does not get every confirmed message.
+    """
+    workload = workload.for_client(system.client)
+    topic = f"bench-{next_number()}"
+    run = _Run(system, workload, folder / topic, java)
+    counters = run.counters
+    is_consumed = workload.subscriptions and not workload.drained
+    counted = Counter.CONSUMED if is_consumed else Counter.CONFIRMED
+    with system.topic(topic, workload.partitions), ExitStack() as stack:
+        stack.callback(run.set_phase, Phase.ENDED)
+        if is_consumed:
+            run.start("consumer", stack)
+        run.start("producer", stack)
         # A system may still be creating partitions, so each of them must confirm messages first.
-        ready = 2 * len(KEYS) if workload.partitions > 1 else workload.window
-        _wait_for(lambda: counters[counted] >= ready or workload.rate > 0, clients)
+        ready = 2 * KEYS if workload.partitions > 1 else workload.window
+        run.wait_for(lambda: counters[counted] >= ready or workload.rate > 0)
         time.sleep(WARM_UP_S)
-        counters[Counter.PHASE], first = Phase.MEASURING, sample(counted)
+        first = run.sample(counted)
+        run.set_phase(Phase.MEASURING)
         time.sleep(seconds)
-        last, counters[Counter.PHASE] = sample(counted), Phase.STOPPING
-        latencies = read_figures(producer)
-        clients.remove(producer)
+        last = run.sample(counted)
+        run.set_phase(Phase.STOPPING)
+        latencies_ns = {"producer": run.finish("producer")}
         if workload.drained:
-            start_client("consumer")
-            _wait_for(lambda: counters[Counter.CONSUMED] > 0, clients)
-            first, latencies = sample(Counter.CONSUMED), {}
-        if clients:  # every confirmed message must arrive
-            _wait_for(lambda: counters[Counter.CONSUMED] >= counters[Counter.CONFIRMED], clients)
+            run.start("consumer", stack)
+            run.wait_for(lambda: counters[Counter.CONSUMED] > 0)
+            first = run.sample(Counter.CONSUMED)
+        deliveries = counters[Counter.CONFIRMED] * workload.subscriptions
+        run.wait_for(lambda: counters[Counter.CONSUMED] >= deliveries)
         if workload.drained:
-            last = sample(Counter.CONSUMED)
+            last = run.sample(Counter.CONSUMED)
         memory_mb = round(sum(map(resident_mb, system.pids)))
+        run.set_phase(Phase.ENDED)
+        if workload.subscriptions:
+            latencies_ns["consumer"] = run.finish("consumer")
     os.sync()  # so that the next system does not pay for this one's unsynced writes
-    return {**_rates(first, last), **latencies, "server_memory_mb": memory_mb}
+    return Measured({**_figures(first, last), "server_memory_mb": memory_mb}, latencies_ns)
 
 
-def _rates(first: _Sample, last: _Sample) -> Figures:
-    used = _Sample(*(after - before for before, after in zip(first, last, strict=True)))
-    if not used.messages:
+def _figures(first: _Sample, last: _Sample) -> Figures:
+    messages = last.messages - first.messages
+    time_s = last.time_s - first.time_s
+    if not messages:
         raise ProcessFailed("no message was confirmed or consumed during the measurement")
-    broker = {"broker_cpu_us": round(used.broker_cpu_s / used.messages * 1e6, 1)}
-    return {
-        **(broker if used.broker_cpu_s else {}),
-        "messages_per_s": round(used.messages / used.time_s),
-        "server_cpu_us": round(used.server_cpu_s / used.messages * 1e6, 1),
-        "client_cpu_us": round(used.client_cpu_s / used.messages * 1e6, 1),
-        "written_bytes": round(used.written_bytes / used.messages),
+
+    def us_per_message(used_s: float) -> float:
+        return round(used_s / messages * 1e6, 1)
+
+    def busiest(before_s: Mapping[str, float], after_s: Mapping[str, float]) -> float:
+        used_s = (cpu_s - before_s.get(thread, 0) for thread, cpu_s in after_s.items())
+        return round(max(used_s, default=0) / time_s, 2)
+
+    figures = {
+        "messages_per_s": round(messages / time_s),
+        "server_cpu_us": us_per_message(last.server_cpu_s - first.server_cpu_s),
+        "client_cpu_us": us_per_message(last.client_cpu_s - first.client_cpu_s),
+        "written_bytes": round((last.written_bytes - first.written_bytes) / messages),
+        "cores_busy": round(1 - (last.idle_s - first.idle_s) / time_s, 2),
+        "disk_busy": round((last.disk_busy_s - first.disk_busy_s) / time_s, 2),
+        "server_thread_busy": busiest(first.server_threads_s, last.server_threads_s),
+        "client_thread_busy": busiest(first.client_threads_s, last.client_threads_s),
     }
-
-
-def _wait_for(condition: Callable[[], bool], clients: Sequence[Child]) -> None:
-    deadline_s = time.monotonic() + LIMIT_S
-    while not condition():
-        for client in clients:
-            if not client.alive or time.monotonic() > deadline_s:
-                raise ProcessFailed(f"the {client.name} ended or hangs: {client.log_end()}")
-        time.sleep(0.005)
+    if last.broker_cpu_s:
+        figures["broker_cpu_us"] = us_per_message(last.broker_cpu_s - first.broker_cpu_s)
+    return figures
 
 
 def _cpu_s(pids: Sequence[int]) -> float:

@@ -1,65 +1,67 @@
-"""Formats the runs of a comparison as JSON, Markdown tables and an SVG chart.
+"""Formats the runs of a comparison as JSON and as Markdown tables.
 
-The first system is the one that the others are compared with. Each port is also compared with the
-same port of the last release.
+Only systems with the same client are compared. The first of them is compared with the others.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from statistics import median
+from statistics import median, mode
 from typing import Any, Final
 
+from bench.peers.bottleneck import limit_of
 from bench.peers.servers import System
-from bench.peers.servers.magnetar import LAST_RELEASE, WITH_CLIENT
 from bench.peers.workloads import WORKLOADS
+from bench.percentiles import latencies_ms
 from bench.report import machine
 
 Results = dict[str, Any]
 
+MIN_P99_SAMPLES: Final = 30_000
 FIGURES: Final = {
     "messages_per_s": "Messages per second",
-    "p50_ms": "Publish latency, p50, in ms",
-    "p99_ms": "Publish latency, p99, in ms",
     "server_cpu_us": "CPU time of the servers per message, in µs",
     "broker_cpu_us": "Of that, the CPU time of Magnetar's broker, in µs",
     "client_cpu_us": "CPU time of the clients per message, in µs",
     "written_bytes": "Bytes written to files per message",
     "server_memory_mb": "Resident memory of the servers, in MB",
 }
-RELEASE_FIGURES: Final = {
-    "server_cpu_us": "servers' CPU",
-    "messages_per_s": "rate",
-    "p50_ms": "p50",
-    "p99_ms": "p99",
+LATENCIES: Final = {
+    "producer": "Latency from the send to its confirmation: p50 and p99 of all rounds, in ms",
+    "consumer": "Latency from the send to the consumer: p50 and p99 of all rounds, in ms",
 }
-LABEL_WIDTH: Final = 190
-PANEL_WIDTH: Final = LABEL_WIDTH + 186
-BAR_HEIGHT: Final = 17
+ABSENT: Final = "–"
 
 
 def new_results(systems: Sequence[System], seconds: float) -> Results:
     return {
         "about": machine() | {"seconds": seconds},
-        "systems": {system.name: system.version for system in systems},
+        "systems": {
+            system.name: {"version": system.version, "client": system.client} for system in systems
+        },
         "warm_up": {},
+        "latencies": [],
         "runs": [],
     }
 
 
+def percentiles(latencies_ns: Sequence[int]) -> dict[str, float]:
+    """Return the number of samples, their p50, and their p99 if there are enough for one."""
+    found = latencies_ms([latency_ns / 1e9 for latency_ns in latencies_ns])
+    names = ["p50_ms", "p99_ms"] if len(latencies_ns) >= MIN_P99_SAMPLES else ["p50_ms"]
+    return {"samples": len(latencies_ns), **{name: found[name] for name in names}}
+
+
+def _rows_of(rows: Sequence[dict[str, Any]], workload: str, system: str) -> list[dict[str, Any]]:
+    return [row for row in rows if (row["workload"], row["system"]) == (workload, system)]
+
+
 def by_round(results: Results, workload: str, system: str, figure: str) -> dict[int, float]:
-    return {
-        run["round"]: run[figure]
-        for run in results["runs"]
-        if (run["workload"], run["system"]) == (workload, system) and figure in run
-    }
-
-
-def median_of(results: Results, workload: str, system: str, figure: str) -> float | None:
-    values = by_round(results, workload, system, figure).values()
-    return median(values) if values else None
+    runs = _rows_of(results["runs"], workload, system)
+    return {run["round"]: run[figure] for run in runs if figure in run}
 
 
 def ratio(results: Results, workload: str, system: str, other: str, figure: str) -> float | None:
@@ -74,82 +76,65 @@ def _number(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
 
 
-def table(results: Results, figure: str) -> str:
-    """Return a table of medians. The ratio of the first system to each other is in parentheses."""
-    first, *others = results["systems"]
-    lines = [
-        f"| workload | {' | '.join([first, *others])} |",
-        "|---" + "|--:" * (1 + len(others)) + "|",
-    ]
-    for workload in dict.fromkeys(run["workload"] for run in results["runs"]):
-        cells = []
-        for system in (first, *others):
-            value = median_of(results, workload, system, figure)
-            share = None if system == first else ratio(results, workload, first, system, figure)
-            shown = "–" if value is None else _number(value)
-            cells.append(shown if share is None else f"{shown} ({share:.2f})")
-        lines.append(f"| {WORKLOADS[workload].title} | {' | '.join(cells)} |")
-    return "\n".join(lines)
+def _median_cell(results: Results, figure: str, first: str, workload: str, system: str) -> str:
+    """Return the median. The ratio of the first system to this one is in parentheses."""
+    if not (values := by_round(results, workload, system, figure).values()):
+        return ABSENT
+    share = None if system == first else ratio(results, workload, first, system, figure)
+    return _number(median(values)) + ("" if share is None else f" ({share:.2f})")
 
 
-def release_table(results: Results) -> str:
-    """Return a table of each port's ratios to the last release, or "" if none ran in both."""
+def _limit_cell(results: Results, workload: str, system: str) -> str:
+    runs = [run for run in _rows_of(results["runs"], workload, system) if "failure" not in run]
+    if not runs or WORKLOADS[workload].rate:
+        return ABSENT
+    cores_busy = median(run["cores_busy"] for run in runs)
+    return f"{mode(map(limit_of, runs))} ({cores_busy:.0%})"
+
+
+def _latency_cell(results: Results, role: str, workload: str, system: str) -> str:
+    for row in _rows_of(results["latencies"], workload, system):
+        if row["role"] == role:
+            p99 = _number(row["p99_ms"]) if "p99_ms" in row else "too few samples"
+            return f"{_number(row['p50_ms'])}, {p99}"
+    return ABSENT
+
+
+def _table(results: Results, systems: Sequence[str], cell: Callable[[str, str], str]) -> str:
+    """Return a table with a row for each workload that has a value, or "" if none has."""
     lines = []
     for workload in dict.fromkeys(run["workload"] for run in results["runs"]):
-        for suffix in WITH_CLIENT.values():
-            ours, released = f"Magnetar{suffix}", f"Magnetar {LAST_RELEASE[0]}{suffix}"
-            shares = [ratio(results, workload, ours, released, one) for one in RELEASE_FIGURES]
-            if any(shares):
-                cells = " | ".join("–" if one is None else f"{one:.2f}" for one in shares)
-                lines.append(f"| {WORKLOADS[workload].title} | {ours} | {cells} |")
-    head = f"| workload | system | {' | '.join(RELEASE_FIGURES.values())} |"
-    rule = "|---|---" + "|--:" * len(RELEASE_FIGURES) + "|"
-    return "\n".join([head, rule, *lines]) if lines else ""
+        cells = [cell(workload, system) for system in systems]
+        if set(cells) != {ABSENT}:
+            lines.append(f"| {WORKLOADS[workload].title} | {' | '.join(cells)} |")
+    head = [f"| workload | {' | '.join(systems)} |", "|---" + "|--:" * len(systems) + "|"]
+    return "\n".join([*head, *lines]) if lines else ""
 
 
 def as_markdown(results: Results) -> str:
-    tables = {title: table(results, figure) for figure, title in FIGURES.items()}
-    tables["Ratios to the same port of the last release"] = release_table(results)
-    return "\n".join(f"\n{title}\n\n{text}" for title, text in tables.items() if text)
-
-
-def chart(results: Results) -> str:
-    """Return an SVG image with a bar chart for each workload."""
-    systems = [*results["systems"]]
-    workloads = [*dict.fromkeys(run["workload"] for run in results["runs"])]
-    height, parts = BAR_HEIGHT * len(systems) + 42, []
-    for number, name in enumerate(workloads):
-        paced = bool(WORKLOADS[name].rate)
-        figure, unit = ("p99_ms", "p99 in ms, lower is better") if paced else ("messages_per_s", "")
-        values = [median_of(results, name, system, figure) for system in systems]
-        left, top = number % 3 * PANEL_WIDTH + 8, number // 3 * height + 44
-        title = f"{WORKLOADS[name].title}{': ' + unit if unit else ''}"
-        parts.append(f'<text x="{left}" y="{top}" font-weight="bold">{title}</text>')
-        longest = max((value for value in values if value), default=1)
-        for row, (system, value) in enumerate(zip(systems, values, strict=True)):
-            y, width = top + 8 + row * BAR_HEIGHT, round((value or 0) / longest * 125)
-            x, color = left + LABEL_WIDTH, "#9aa3ad" if row else "#5b3cc4"
-            parts += [
-                f'<text x="{left}" y="{y + 11}">{system}</text>',
-                f'<rect x="{x}" y="{y}" width="{width}" height="13" fill="{color}"/>',
-                f'<text x="{x + 4 + width}" y="{y + 11}">'
-                f"{'–' if value is None else _number(value)}</text>",
-            ]
-    size = f'width="{3 * PANEL_WIDTH + 16}" height="{-(-len(workloads) // 3) * height + 28}"'
-    return "\n".join(
-        [
-            f'<svg xmlns="http://www.w3.org/2000/svg" {size} style="font: 11px sans-serif">',
-            f'<rect {size} fill="white"/>',
-            '<text x="8" y="18" font-size="13">Messages per second, unless stated otherwise</text>',
-            *parts,
-            "</svg>\n",
-        ]
-    )
+    by_client: dict[str, list[str]] = {}
+    for name, about in results["systems"].items():
+        by_client.setdefault(about["client"], []).append(name)
+    parts = []
+    for systems in by_client.values():
+        cells: dict[str, Callable[[str, str], str]] = {}
+        for figure, title in FIGURES.items():
+            cells[title] = partial(_median_cell, results, figure, systems[0])
+        cells["What limits the rate, and how busy the cores are"] = partial(_limit_cell, results)
+        for role, title in LATENCIES.items():
+            cells[title] = partial(_latency_cell, results, role)
+        for title, cell in cells.items():
+            if table := _table(results, systems, cell):
+                parts.append(f"\n{title}\n\n{table}")
+    return "\n".join(parts)
 
 
 def write(path: Path, results: Results) -> None:
-    """Write the results to `path`, with one run per line, and the chart beside it."""
-    head = json.dumps({**results, "runs": []}, indent=2).removesuffix("[]\n}")
-    runs = ",\n".join(f"    {json.dumps(run)}" for run in results["runs"])
-    path.write_text(f"{head}[\n{runs}\n  ]\n}}\n")
-    path.with_suffix(".svg").write_text(chart(results))
+    """Write the results as JSON, with one run per line."""
+    lists = ("latencies", "runs")
+    head = json.dumps({name: results[name] for name in results if name not in lists}, indent=2)
+    parts = [head.removesuffix("\n}")]
+    for name in lists:
+        rows = ",".join(f"\n    {json.dumps(row)}" for row in results[name])
+        parts.append(f'  "{name}": [{rows}\n  ]')
+    path.write_text(",\n".join(parts) + "\n}\n")

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
+
+KEYS: Final = 10_000
+SUBSCRIPTION: Final = "bench"
+KAFKA_PRODUCERS: Final = 30
+"""Each of Kafka's producers has a connection and a thread, and more would be the limit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """A load from one producer process and at most one consumer process.
+    """A load from producers, and from `consumers` consumers on each of `subscriptions`.
 
     The producers together keep `window` messages unconfirmed or, if `rate` is set, send that many
-    per second. With several partitions, messages cycle through 10,000 keys.
+    per second. With several partitions, messages cycle through `KEYS` keys.
     """
 
     name: str
@@ -19,29 +24,69 @@ class Workload:
     size_bytes: int = 1_024
     partitions: int = 1
     producers: int = 1
-    window: int = 1_000
+    window: int = 5_000
     rate: int = 0
-    consumed: bool = False
+    has_batches: bool = True
+    """Whether a producer collects messages into batches."""
+    subscriptions: int = 0
+    consumers: int = 1
+    acknowledges_each: bool = False
+    """Whether consumers acknowledge each message, or else cumulatively."""
+    max_unconsumed: int = 20_000
+    """Producers pause this many messages ahead, so that they cannot take the consumers' CPU."""
     drained: bool = False
     """Whether the consumer starts only after the producer has stopped."""
+    skipped_clients: tuple[str, ...] = ()
 
     @property
-    def is_latency_bound(self) -> bool:
-        """Whether a client should send at once, because waiting cannot fill its batches."""
+    def has_latencies(self) -> bool:
+        """Whether latencies mean more than the length of the producers' own queue."""
         return bool(self.rate) or self.window <= self.producers
 
+    def for_client(self, client: str) -> Workload:
+        if client == "kafka" and self.producers > KAFKA_PRODUCERS:
+            return replace(self, producers=KAFKA_PRODUCERS, window=KAFKA_PRODUCERS)
+        return self
 
-WORKLOADS: Final = {
-    one.name: one
-    for one in (
-        Workload("publish", "publish 1 KB"),
-        Workload("publish-100b", "publish 100 B", size_bytes=100),
-        Workload("consume", "publish and consume", consumed=True),
-        Workload("drain", "drain a backlog", drained=True),
-        Workload("16-partitions", "16 keyed partitions", partitions=16),
-        Workload("100-partitions", "100 keyed partitions", partitions=100),
-        Workload("100-producers", "100 producers that await each send", producers=100, window=100),
-        Workload("one-at-a-time", "one message at a time", window=1),
-        Workload("paced", "1,000 per second", rate=1_000),
-    )
-}
+
+_ALL: Final = (
+    Workload("publish", "full batches"),
+    Workload("publish-100b", "full batches of 100 B", size_bytes=100),
+    Workload("consume", "publish and consume", subscriptions=1),
+    Workload("drain", "drain a backlog", subscriptions=1, drained=True),
+    Workload("16-partitions", "16 keyed partitions", partitions=16, skipped_clients=("rabbitmq",)),
+    Workload(
+        "100-partitions", "100 keyed partitions", partitions=100, skipped_clients=("rabbitmq",)
+    ),
+    Workload(
+        "100-producers",
+        "producers that await each send",
+        producers=100,
+        window=100,
+        has_batches=False,
+    ),
+    Workload("one-at-a-time", "one message at a time", window=1, has_batches=False),
+    Workload("paced", "1,000 per second", rate=1_000, has_batches=False, subscriptions=1),
+    Workload(
+        "work-queue",
+        "work queue of 32 consumers",
+        window=1_000,
+        has_batches=False,
+        subscriptions=1,
+        consumers=32,
+        acknowledges_each=True,
+        max_unconsumed=5_000,
+        skipped_clients=("kafka",),
+    ),
+    Workload(
+        "fan-out",
+        "fan-out to 100 subscriptions",
+        window=100,
+        has_batches=False,
+        subscriptions=100,
+        acknowledges_each=True,
+        max_unconsumed=200,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
+)
+WORKLOADS: Final = {workload.name: workload for workload in _ALL}

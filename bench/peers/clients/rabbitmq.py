@@ -11,9 +11,6 @@ from typing import Any
 import pika
 from pika.adapters.asyncio_connection import AsyncioConnection
 
-from bench.peers.clients import RECEIVED_TOGETHER, Confirmed, Consumed, InEventLoop
-from bench.peers.workloads import Workload
-
 PERSISTENT = pika.BasicProperties(delivery_mode=2)
 
 
@@ -31,9 +28,10 @@ async def open_channel(connection: Any) -> Any:
     return await result_of(lambda done: connection.channel(on_open_callback=done))
 
 
-class RabbitProducers(InEventLoop):
-    def __init__(self, queue: str, confirmed: Confirmed) -> None:
-        super().__init__()
+class RabbitProducers:
+    """`confirmed` gets the slot of each sent message, and its error or None."""
+
+    def __init__(self, queue: str, confirmed: Callable[[int, object], None]) -> None:
         self._queue = queue
         self._report = confirmed
         self._channels: list[tuple[Any, count[int], dict[int, int]]] = []
@@ -49,32 +47,8 @@ class RabbitProducers(InEventLoop):
         last = confirm.delivery_tag
         for tag in [*takewhile(last.__ge__, slot_by_tag)] if confirm.multiple else [last]:
             self._report(slot_by_tag.pop(tag), error)
-        self._confirmed.set()
 
     def send(self, slot: int, payload: bytes, _key: str | None) -> None:
         channel, tags, slot_by_tag = self._channels[slot % len(self._channels)]
         slot_by_tag[next(tags)] = slot
         channel.basic_publish("", self._queue, payload, PERSISTENT)
-
-
-async def open_producers(
-    address: str, topic: str, workload: Workload, confirmed: Confirmed
-) -> RabbitProducers:
-    connection, producers = await connect(address), RabbitProducers(topic, confirmed)
-    for _ in range(workload.producers):
-        await producers.add(await open_channel(connection))
-    return producers
-
-
-async def consume(address: str, topic: str, ready: Callable[[], None], consumed: Consumed) -> None:
-    channel = await open_channel(await connect(address))
-    await result_of(lambda done: channel.basic_qos(prefetch_count=2_000, callback=done))
-
-    def deliver(_channel: object, delivery: Any, _properties: object, body: bytes) -> None:
-        consumed(1, len(body))
-        if delivery.delivery_tag % RECEIVED_TOGETHER == 0:
-            channel.basic_ack(delivery.delivery_tag, multiple=True)
-
-    channel.basic_consume(topic, deliver)
-    ready()
-    await asyncio.Event().wait()

@@ -25,7 +25,7 @@ START_LIMIT_S: Final = 180.0
 
 @dataclass(frozen=True, slots=True)
 class System:
-    """A running system. `client` names its module in `bench.peers.clients`."""
+    """A running system. `client` is "magnetar", or the system whose Java client loads it."""
 
     name: str
     version: str
@@ -35,7 +35,6 @@ class System:
     topic: Callable[[str, int], AbstractContextManager[None]]
     """Creates a topic with this name and number of partitions, and deletes it afterwards."""
     needs_warm_up: bool = False
-    has_partitions: bool = True
     environment: Mapping[str, str] = field(default_factory=dict)
     """The additional environment variables of the client processes."""
     broker_pids: Sequence[int] = ()

@@ -10,9 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.peers.clients import SUBSCRIPTION
 from bench.peers.servers import System, run_tool, start_zookeeper
 from bench.peers.servers.rabbitmq import quorum_queue
+from bench.peers.workloads import SUBSCRIPTION
 from magnetar import __version__, sync
 from magnetar.cli.server_packages import SERVER_PACKAGES
 from server.local.commands import ROOT
@@ -35,22 +35,25 @@ def running(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
     with _cluster(folder, f"Magnetar{WITH_CLIENT[client]}", __version__, {}, client) as system:
         if client == "rabbitmq":
             queue = partial(quorum_queue, system.address)
-            system = replace(system, topic=queue, has_partitions=False)
+            system = replace(system, topic=queue)
         yield [system]
 
 
 @contextmanager
-def running_last_release(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
-    """Run the servers and the SDK of the last release, which git provides."""
-    version, variables = LAST_RELEASE[0], unpack_last_release(folder)
+def running_last_release(
+    folder: Path, client: str = "magnetar", revision: str | None = None
+) -> Iterator[list[System]]:
+    """Run the servers and the SDK of the last release or of another revision, from git."""
+    version = revision or LAST_RELEASE[0]
+    variables = unpack_last_release(folder, revision or LAST_RELEASE[1])
     name = f"Magnetar {version}{WITH_CLIENT[client]}"
     with _cluster(folder, name, version, variables, client) as system:
         yield [system]
 
 
-def unpack_last_release(folder: Path) -> dict[str, str]:
+def unpack_last_release(folder: Path, revision: str = LAST_RELEASE[1]) -> dict[str, str]:
     """Put the last release into `folder`, and return the environment in which a child runs it."""
-    revision, tree, archive = LAST_RELEASE[1], folder / "tree", folder / "tree.tar"
+    tree, archive = folder / "tree", folder / "tree.tar"
     tree.mkdir()
     run_tool(["git", "-C", str(ROOT), "archive", "-o", str(archive), revision, *_PACKAGES])
     run_tool(["tar", "-x", "-C", str(tree), "-f", str(archive)])

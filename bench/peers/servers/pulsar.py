@@ -10,7 +10,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from bench.peers.clients import SUBSCRIPTION
 from bench.peers.servers import (
     System,
     run_tool,
@@ -21,6 +20,7 @@ from bench.peers.servers import (
     write_properties,
 )
 from bench.peers.servers.java import download, java
+from bench.peers.workloads import SUBSCRIPTION
 from server.local.ports import LOOPBACK, free_port
 
 VERSION: Final = "4.2.4"

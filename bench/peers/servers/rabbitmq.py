@@ -123,7 +123,7 @@ def running(folder: Path) -> Iterator[list[System]]:
             raise ProcessFailed(f"RabbitMQ's cluster has only the nodes {nodes}")
         address = f"amqp://{LOOPBACK}:{ports[0]}/?heartbeat=0"
         queue = partial(quorum_queue, address)
-        yield [System("RabbitMQ", VERSION, "rabbitmq", address, pids, queue, has_partitions=False)]
+        yield [System("RabbitMQ", VERSION, "rabbitmq", address, pids, queue, needs_warm_up=True)]
 
 
 @contextmanager

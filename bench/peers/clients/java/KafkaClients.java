@@ -1,0 +1,63 @@
+import java.time.Duration;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Map;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.producer.KafkaProducer;
+import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.serialization.ByteArrayDeserializer;
+import org.apache.kafka.common.serialization.ByteArraySerializer;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/** Kafka's idempotent producer with acks=all, and a consumer that commits as it goes. */
+final class KafkaClients implements Clients {
+    private final Run run;
+    private final String topic;
+    private final List<AutoCloseable> opened = new ArrayList<>();
+
+    KafkaClients(Run run) {
+        this.run = run;
+        topic = run.text("topic");
+    }
+
+    public Producer openProducer() {
+        boolean hasBatches = run.flag("has_batches");
+        Map<String, Object> settings = Map.of(
+                "bootstrap.servers", run.text("address"),
+                "batch.size", hasBatches ? 128 << 10 : 2 << 10,
+                "linger.ms", hasBatches ? 5 : 0,
+                "enable.metrics.push", false);
+        var producer = new KafkaProducer<>(settings, new StringSerializer(), new ByteArraySerializer());
+        opened.add(producer);
+        producer.partitionsFor(topic);
+        return (key, body, done) -> producer.send(new ProducerRecord<>(topic, key, body), (place, error) -> done.accept(error));
+    }
+
+    public void subscribe(String subscription) {
+        Map<String, Object> settings = Map.of(
+                "bootstrap.servers", run.text("address"),
+                "group.id", subscription + "-" + topic,
+                "auto.offset.reset", "earliest",
+                "enable.metrics.push", false);
+        var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        var partition = new TopicPartition(topic, 0);
+        consumer.assign(List.of(partition));
+        consumer.position(partition);
+        var thread = new Thread(() -> {
+            try (consumer) {
+                while (run.get(Run.PHASE) != Run.ENDED) {
+                    consumer.poll(Duration.ofMillis(100)).forEach(record -> run.consumed(record.value()));
+                }
+            } catch (RuntimeException error) {
+                run.fail(error);
+            }
+        });
+        thread.start();
+        opened.add(thread::join);
+    }
+
+    public void close() throws Exception {
+        for (var client : opened) client.close();
+    }
+}

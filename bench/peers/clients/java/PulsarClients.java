@@ -1,0 +1,44 @@
+import java.util.concurrent.atomic.AtomicLong;
+import org.apache.pulsar.client.api.PulsarClient;
+import org.apache.pulsar.client.api.SubscriptionInitialPosition;
+import org.apache.pulsar.client.api.SubscriptionType;
+
+/** Pulsar's client with its defaults. All producers or consumers of a run share one connection. */
+final class PulsarClients implements Clients {
+    private final Run run;
+    private final PulsarClient client;
+
+    PulsarClients(Run run) throws Exception {
+        this.run = run;
+        client = PulsarClient.builder().serviceUrl(run.text("address")).build();
+    }
+
+    public Producer openProducer() throws Exception {
+        var producer = client.newProducer().topic(run.text("topic")).enableBatching(run.flag("has_batches")).create();
+        return (key, body, done) -> {
+            var message = producer.newMessage().value(body);
+            if (key != null) message.key(key);
+            message.sendAsync().whenComplete((id, error) -> done.accept(error));
+        };
+    }
+
+    public void subscribe(String subscription) throws Exception {
+        boolean acknowledgesEach = run.flag("acknowledges_each");
+        var received = new AtomicLong();
+        client.newConsumer()
+                .topic(run.text("topic"))
+                .subscriptionName(subscription)
+                .subscriptionType(run.number("consumers") > 1 ? SubscriptionType.Shared : SubscriptionType.Exclusive)
+                .subscriptionInitialPosition(SubscriptionInitialPosition.Earliest)
+                .messageListener((consumer, message) -> {
+                    run.consumed(message.getData());
+                    if (acknowledgesEach) consumer.acknowledgeAsync(message);
+                    else if (received.incrementAndGet() % ACKNOWLEDGED_TOGETHER == 0) consumer.acknowledgeCumulativeAsync(message);
+                })
+                .subscribe();
+    }
+
+    public void close() throws Exception {
+        client.close();
+    }
+}
