@@ -13,8 +13,10 @@ The chain closes a ledger at its last add confirmed (LAC). Entries that are stil
 certainly not part of that ledger, and go to the next one in order. If another process closes the
 ledger first, their outcome is unknown and the chain is permanently fenced (M3).
 
-Entries that are appended in one turn of the event loop, or while `MAX_GROUPS_IN_FLIGHT` are in
-flight, are sent as one group (R22). In a striped ledger, a group ends with its stripe.
+Entries that are appended in one turn of the event loop are sent as one group (R22). A group costs
+much more than an entry, so while one is in flight, the next waits for its confirmation or until it
+has as many entries. With two in flight, it waits unless it is full. In a striped ledger, a group
+ends with its stripe.
 
 A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
 past its limits (M8).
@@ -25,7 +27,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from itertools import islice
@@ -58,11 +60,14 @@ OnAppended = Callable[[Position | LedgerError], None]
 The argument is the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
 stored).
 """
+OnAppendedMany = Callable[[Position | LedgerError, int], None]
+"""A callback that appends share. It runs once for consecutive entries with the same outcome.
+
+The arguments are what `OnAppended` would get for the first of them, and their number.
+"""
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it closes the ledger without them."""
-MAX_GROUPS_IN_FLIGHT: Final = 2
-"""With this many in flight, further entries wait for a confirmation or until they fill a group."""
 BUSY_ADDS: Final = 8
 """After the cluster has gained bookies, a ledger that takes this many more adds is rolled over."""
 
@@ -126,6 +131,14 @@ class Room(NamedTuple):
 
 
 @dataclass(slots=True)
+class _Callback:
+    """The callback of some consecutive pending entries."""
+
+    on_done: OnAppendedMany
+    entries: int
+
+
+@dataclass(slots=True)
 class _Snapshot:
     """A snapshot of a topic's state that is waiting to be written.
 
@@ -162,7 +175,8 @@ class LedgerChain:
         self._recorder = recorder
         self._room_in = room_in
         self._on_fenced = on_fenced
-        self._pending: deque[tuple[bytes, OnAppended]] = deque()
+        self._pending: deque[bytes] = deque()
+        self._callbacks: deque[_Callback] = deque()
         self._in_flight: deque[int] = deque()
         """The number of entries in each add that was sent. They are the oldest pending ones."""
         self._unsent: list[bytes] = []
@@ -188,6 +202,8 @@ class LedgerChain:
         self._wake = asyncio.Event()
         self._waiting_for: str | None = None
         self._cancel_bookies = ledgers.on_bookies_changed(self._bookies_changed)
+        self.on_confirmed: Callable[[Position], None] | None = None
+        """Called before each callback, with the position of the last entry that it covers."""
         self.error: LedgerError | None = None
         self.state = ChainState.IDLE
         self.writer: LedgerWriterHandle | None = None
@@ -209,26 +225,37 @@ class LedgerChain:
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
         """Queue an entry. `on_done` is always called later, never from within this call."""
+        self.append_all([body], lambda result, _count: on_done(result))
+
+    def append_all(self, bodies: Sequence[bytes], on_done: OnAppendedMany) -> None:
+        """Like `append`, but entries that are stored together share one call of `on_done`."""
         if self.error is not None or self._close_wanted:
             error = self.error or LedgerClosed(f"{self._name} is closed")
-            asyncio.get_running_loop().call_soon(on_done, error)
+            asyncio.get_running_loop().call_soon(on_done, error, len(bodies))
             return
-        self._pending.append((body, on_done))
-        self.pending_bytes += (size_bytes := len(body))
+        self._pending += bodies
+        callbacks = self._callbacks
+        if callbacks and callbacks[-1].on_done is on_done:
+            callbacks[-1].entries += len(bodies)
+        else:
+            callbacks.append(_Callback(on_done, len(bodies)))
+        self.pending_bytes += (size_bytes := sum(map(len, bodies)))
         writer = self.writer
         if self.state is not ChainState.WRITING or writer is None or self._must_end:
             self._kick()
             return
-        self._unsent.append(body)
+        self._unsent += bodies
         self._unsent_bytes += size_bytes
         if self._unsent_bytes >= MAX_GROUP_BYTES or not writer.takes_groups:
             self._flush()
-        elif not self._flush_due and len(self._in_flight) < MAX_GROUPS_IN_FLIGHT:
-            self._flush_soon()
+        elif not self._flush_due:
+            self._flush_soon_if_due()
 
-    def _flush_soon(self) -> None:
-        self._flush_due = True
-        asyncio.get_running_loop().call_soon(self._flush)
+    def _flush_soon_if_due(self) -> None:
+        in_flight = self._in_flight
+        if not in_flight or (len(in_flight) == 1 and len(self._unsent) >= in_flight[0]):
+            self._flush_due = True
+            asyncio.get_running_loop().call_soon(self._flush)
 
     def _flush(self) -> None:
         unsent, self._unsent, self._unsent_bytes, self._flush_due = self._unsent, [], 0, False
@@ -294,38 +321,55 @@ class LedgerChain:
         if isinstance(result, LedgerClosed):
             return  # not stored: the entries stay in the queue for the next ledger
         if isinstance(result, LedgerError):
-            self._complete([result] * count)
+            self._fail(result, count)
             return
         assert self.writer is not None
-        ledger_id = self.writer.ledger_id
-        places = [
-            Position(ledger_id, EntryId(one)) for one in range(result - count + 1, result + 1)
-        ]
-        in_order = places[0] > self._last_confirmed
-        invariant(in_order, "I5", "an entry was confirmed after a later entry")
-        self._last_confirmed = places[-1]
+        first = Position(self.writer.ledger_id, EntryId(result - count + 1))
+        invariant(first > self._last_confirmed, "I5", "an entry was confirmed after a later entry")
+        self._last_confirmed = Position(first.ledger_id, result)
         if self._unsent and not self._flush_due:
-            self._flush_soon()
+            self._flush_soon_if_due()
         if not self._in_flight:
             self._wake.set()
         try:
-            self._complete(places)
+            self._confirm(first, count)
         except Exception as error:
             # Otherwise the rest of this group would get the positions of the next one.
             self.fence(LedgerFenced(f"internal error in {self._name}: {error!r}"))
             raise
 
-    def _complete(self, results: Iterable[Position | LedgerError]) -> None:
-        """Call the callbacks of the oldest pending entries."""
-        pending = self._pending
-        for result in results:
-            if not pending:
-                return  # a callback has fenced the chain, which failed the others
-            body, on_done = pending.popleft()
-            self.pending_bytes -= len(body)
-            if self._snapshot is not None and self._snapshot.covers:
-                self._snapshot.covers -= 1
-            on_done(result)
+    def _confirm(self, first: Position, count: int) -> None:
+        """Call the callbacks of the oldest pending entries, which are stored from `first` on."""
+        ledger_id = first.ledger_id
+        entry_id: int = first.entry_id
+        for on_done, entries in self._take_oldest(count):
+            if self.on_confirmed is not None:
+                self.on_confirmed(Position(ledger_id, EntryId(entry_id + entries - 1)))
+            on_done(Position(ledger_id, EntryId(entry_id)), entries)
+            entry_id += entries
+
+    def _fail(self, error: LedgerError, count: int) -> None:
+        for on_done, entries in self._take_oldest(count):
+            on_done(error, entries)
+
+    def _take_oldest(self, count: int) -> Iterator[tuple[OnAppendedMany, int]]:
+        """Remove this many pending entries, and yield each callback with its number of them.
+
+        It ends early if a callback has fenced the chain, which fails the other entries.
+        """
+        callbacks = self._callbacks
+        take = self._pending.popleft
+        while count and callbacks:
+            callback = callbacks[0]
+            entries = min(callback.entries, count)
+            count -= entries
+            callback.entries -= entries
+            if not callback.entries:
+                callbacks.popleft()
+            self.pending_bytes -= sum([len(take()) for _ in range(entries)])
+            if self._snapshot is not None:
+                self._snapshot.covers = max(self._snapshot.covers - entries, 0)
+            yield callback.on_done, entries
 
     # -- rollover, snapshots and closing -------------------------------------------------------
 
@@ -409,18 +453,12 @@ class LedgerChain:
         self._cancel_bookies()
         if self.writer is not None:
             self.writer.abandon(str(error))
-        self._fail_pending(error)
+        self._fail(error, len(self._pending))
         if self._snapshot is not None and not self._snapshot.done.done():
             self._snapshot.done.set_exception(error)
             self._snapshot.done.exception()  # mark it as retrieved; there may be no waiter
         self._wake.set()
         self._on_fenced(error)
-
-    def _fail_pending(self, error: LedgerError) -> None:
-        while self._pending:
-            body, on_done = self._pending.popleft()
-            self.pending_bytes -= len(body)
-            on_done(error)
 
     def _bookies_changed(self) -> None:
         self._wake.set()
@@ -502,7 +540,7 @@ class LedgerChain:
         self._move(ChainState.CLOSED)
         self._cancel_bookies()
         self.error = LedgerClosed(f"{self._name} is closed")
-        self._fail_pending(self.error)
+        self._fail(self.error, len(self._pending))
 
     async def _end_ledger(self, writer: LedgerWriterHandle) -> None:
         self._flush()
@@ -597,7 +635,7 @@ class LedgerChain:
             return
         # Entries after the requested snapshot must not go into a ledger that it replaces.
         count = len(self._pending) if self._snapshot is None else self._snapshot.covers
-        self._send(writer, (body for body, _ in islice(self._pending, count)))
+        self._send(writer, islice(self._pending, count))
 
     def _writer_stopped(self, error: LedgerError) -> None:
         if not isinstance(error, LedgerClosed):
@@ -695,10 +733,8 @@ class LedgerChain:
     def _snapshot_done(self, snapshot: _Snapshot, stored: Position) -> None:
         self._snapshot = None
         self._ends_recorded()
-        for _ in range(snapshot.covers):
-            body, on_done = self._pending.popleft()
-            self.pending_bytes -= len(body)
-            on_done(stored)
+        for on_done, entries in self._take_oldest(snapshot.covers):
+            on_done(stored, entries)
         if not snapshot.done.done():
             snapshot.done.set_result(None)
 

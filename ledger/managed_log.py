@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ClassVar, Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
+from ledger.chain import EndedLedger, LedgerChain, OnAppended, OnAppendedMany, Room
 from ledger.compacted_store import CompactedStore
 from ledger.doomed_ledgers import delete_doomed, with_doomed
 from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
@@ -112,6 +112,7 @@ class ManagedLog(LogPositions):
             self._room_in,
             self._fence,
         )
+        self._chain.on_confirmed = self._confirmed
         for info in owned.record.ledgers[-SAMPLED_LEDGERS:]:
             if info.entries > 0 and info.size_bytes:
                 self._chain.stripes.record(entries=info.entries, size_bytes=info.size_bytes)
@@ -369,13 +370,14 @@ class ManagedLog(LogPositions):
         LedgerClosed if the entry is certainly not stored. Without enough bookies the append waits,
         and `blocked_reason` says why.
         """
+        self._chain.append(body, on_done)
 
-        def done(result: Position | LedgerError) -> None:
-            if isinstance(result, Position):
-                self.last_confirmed = result
-            on_done(result)
+    def append_all(self, bodies: Sequence[bytes], on_done: OnAppendedMany) -> None:
+        """Like `append`, but entries that are stored together share one call of `on_done`."""
+        self._chain.append_all(bodies, on_done)
 
-        self._chain.append(body, done)
+    def _confirmed(self, last: Position) -> None:
+        self.last_confirmed = last
 
     def _room_in(self, writer: LedgerWriterHandle, opened_s: float) -> Room:
         policy = self._policy
