@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from array import array
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -11,6 +12,7 @@ from typing import Any, cast
 from crc32c import crc32c
 
 from magnetar.entry.compression import compress
+from magnetar.entry.header import EntryHeader
 from magnetar.entry.layout import (
     BYTES,
     COLUMNS,
@@ -35,8 +37,14 @@ from magnetar.entry.layout import (
 )
 from magnetar.errors import InvalidArgument, MessageTooLarge
 
-_COPIED_BYTES = 8 << 10
+COPIED_BYTES = 8 << 10
 """Up to this payload size, copying a batch costs less than writing its checksum in place."""
+_CHECKED_HEADER = struct.Struct(HEADER.format.replace("I", "", 1))
+"""The header without its checksum."""
+_AFTER_NAME = struct.Struct("<HB")
+"""The upper flags of a foreign batch, and its protocol."""
+_pack_checksum = struct.Struct("<I").pack
+_NO_CODEC = Codec.NONE  # reading a member of an enum is slow
 
 Texts = Sequence[str | None]
 Properties = Sequence[Mapping[str, str] | None]
@@ -150,7 +158,7 @@ def encode_batch(
         )
     flags, parts = Flag.CHECKSUMS, [b""]
     if count == 1 and columns.checksums is None:
-        parts.append(crc32c(payloads[0]).to_bytes(4, "little"))
+        parts.append(_pack_checksum(crc32c(payloads[0])))
     else:
         if lengths.count(lengths[0]) != count:
             flags |= Flag.LENGTHS
@@ -183,6 +191,29 @@ def encode_batch(
     return _join(parts, producer_name, codec, flags, numbers, (size, stored, len(properties)))
 
 
+def encode_message(
+    producer_name: str, sequence_id: int, payload: bytes, publish_time_ms: int
+) -> bytes:
+    """Return what `encode_batch` would for one small message without columns or codec, faster."""
+    name = producer_name.encode()
+    size = len(payload)
+    fixed = _CHECKED_HEADER.pack(
+        FORMAT_VERSION,
+        0,
+        Flag.CHECKSUMS,
+        sequence_id,
+        sequence_id,
+        1,
+        publish_time_ms,
+        size,
+        size,
+        0,
+        len(name),
+    )
+    checked = b"".join((fixed, name, _pack_checksum(crc32c(payload)), payload))
+    return _pack_checksum(crc32c(checked)) + checked
+
+
 def encode_foreign(
     protocol: WireProtocol,
     batch: bytes | memoryview,
@@ -197,10 +228,62 @@ def encode_foreign(
 
     `sequence_ids` is the range by which the broker finds duplicates, or None to store it anyway.
     """
-    flags = Flag.FOREIGN | (Flag.NO_DEDUPLICATION if sequence_ids is None else 0)
-    numbers = (*(sequence_ids or (0, 0)), count, publish_time_ms)
-    sizes = (uncompressed_bytes, len(batch) + 1, 0)
-    return _join([b"", bytes([protocol]), batch], producer_name, Codec.NONE, flags, numbers, sizes)
+    return wrap_foreign(
+        protocol,
+        batch,
+        producer_name,
+        sequence_ids,
+        count=count,
+        publish_time_ms=publish_time_ms,
+        uncompressed_bytes=uncompressed_bytes,
+    )[0]
+
+
+def wrap_foreign(
+    protocol: int,
+    batch: bytes | memoryview,
+    producer_name: str,
+    sequence_ids: tuple[int, int] | None,
+    *,
+    count: int,
+    publish_time_ms: int,
+    uncompressed_bytes: int,
+) -> tuple[bytes, EntryHeader]:
+    """Like `encode_foreign`, but also return what `parse_header` would, without its checks."""
+    flags = Flag.FOREIGN if sequence_ids else Flag.FOREIGN | Flag.NO_DEDUPLICATION
+    first, last = sequence_ids or (0, 0)
+    name = producer_name.encode()
+    stored_bytes = len(batch) + 1
+    fixed = _CHECKED_HEADER.pack(
+        EXTENDED_VERSION,
+        0,
+        0,
+        first,
+        last,
+        count,
+        publish_time_ms,
+        uncompressed_bytes,
+        stored_bytes,
+        0,
+        len(name),
+    )
+    head = fixed + name + _AFTER_NAME.pack(flags >> 16, protocol)
+    checksum = _pack_checksum(crc32c(batch, crc32c(head)))
+    header = EntryHeader(
+        producer_name,
+        first,
+        last,
+        count,
+        _NO_CODEC,
+        publish_time_ms,
+        flags,
+        uncompressed_bytes,
+        stored_bytes,
+        0,
+        CRC_BYTES + len(head) - 1,
+        0,
+    )
+    return b"".join((checksum, head, batch)), header
 
 
 def _join(
@@ -216,7 +299,7 @@ def _join(
     if flags > 0xFFFF:
         version, upper = EXTENDED_VERSION, (flags >> 16).to_bytes(2, "little")
     header = HEADER.pack(0, version, codec, flags & 0xFFFF, *numbers, *sizes, len(name))
-    if sizes[1] <= _COPIED_BYTES:
+    if sizes[1] <= COPIED_BYTES:
         parts[0] = header[CRC_BYTES:] + name + upper
         checked = b"".join(parts)
         return crc32c(checked).to_bytes(CRC_BYTES, "little") + checked

@@ -2,16 +2,37 @@
 
 from __future__ import annotations
 
+import struct
+
 from magnetar.entry import kafka
 from magnetar.entry.header import Buffer, EntryHeader
-from magnetar.entry.layout import Flag, WireProtocol
+from magnetar.entry.layout import FORMAT_VERSION, HEADER, Flag, WireProtocol
+from magnetar.entry.prefix import prefix_bytes
 from magnetar.errors import InvalidFrame
+
+_KAFKA = int(WireProtocol.KAFKA)  # reading a member of an enum is slow
+_FOREIGN_FIELDS = struct.Struct("<4xB19xI12xI4xH")
+"""These fields of `HEADER`: the version, the count, the stored bytes and the size of the name."""
+_HEADER_BYTES = HEADER.size
 
 
 def foreign_part(buffer: Buffer, header: EntryHeader) -> tuple[int, memoryview]:
     """Return the `WireProtocol` number of a foreign batch, and the bytes that its producer sent."""
     section = memoryview(buffer)[len(buffer) - header.stored_bytes :]
     return section[0], section[1:]
+
+
+def foreign_batch_of(body: bytes) -> tuple[int, int, bytes] | None:
+    """Return the protocol, message count and producer's bytes of a stored entry, if it is foreign.
+
+    Nothing is validated, so the entry must have been parsed before.
+    """
+    at = prefix_bytes(body)
+    version, count, stored_bytes, name_bytes = _FOREIGN_FIELDS.unpack_from(body, at)
+    if version == FORMAT_VERSION or not body[at + _HEADER_BYTES + name_bytes] & Flag.FOREIGN >> 16:
+        return None
+    start = len(body) - stored_bytes
+    return body[start], count, body[start + 1 :]
 
 
 def foreign_protocol(buffer: Buffer, header: EntryHeader) -> int:
@@ -32,9 +53,7 @@ def kafka_part(buffer: Buffer, header: EntryHeader) -> memoryview | None:
 
 def max_timestamp_ms(buffer: Buffer, header: EntryHeader) -> int | None:
     """Return the highest timestamp of a batch whose producer chose them, or else None."""
-    is_kafka = (
-        header.flags & Flag.FOREIGN and foreign_protocol(buffer, header) == WireProtocol.KAFKA
-    )
+    is_kafka = header.flags & Flag.FOREIGN and buffer[-header.stored_bytes] == _KAFKA
     return header.publish_time_ms if is_kafka else None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from array import array
 from dataclasses import dataclass
 from itertools import islice
@@ -33,6 +34,7 @@ from magnetar.errors import InvalidFrame
 Buffer = bytes | bytearray | memoryview
 
 _FOREIGN_FLAGS = Flag.FOREIGN | Flag.NO_DEDUPLICATION | Flag.TRANSACTION
+_HEADER_BYTES = HEADER.size
 _SIZED_COLUMNS = TEXT_COLUMNS + BYTES_COLUMNS
 
 
@@ -199,6 +201,45 @@ def check(buffer: Buffer, header: EntryHeader | None = None) -> EntryHeader:
     elif header.flags != Flag.CHECKSUMS or header.columns_bytes != header.count * 4:
         check_columns(view, header)
     return header
+
+
+def check_single(buffer: Buffer) -> EntryHeader | None:
+    """Do what `check` does, but faster, for a valid batch of one message without options.
+
+    Return None for any other batch.
+    """
+    try:
+        (
+            checksum,
+            version,
+            codec,
+            flags,
+            first,
+            last,
+            count,
+            time_ms,
+            size,
+            stored,
+            properties,
+            name_bytes,
+        ) = HEADER.unpack_from(buffer)
+        if count != 1 or flags != Flag.CHECKSUMS or codec or version != FORMAT_VERSION:
+            return None
+        name_end = _HEADER_BYTES + name_bytes
+        name = str(buffer[_HEADER_BYTES:name_end], "utf-8")
+    except (struct.error, UnicodeDecodeError):
+        return None
+    is_valid = (
+        0 <= first == last
+        and not properties
+        and size == stored == len(buffer) - name_end - CRC_BYTES <= MAX_UNCOMPRESSED_BYTES
+        and checksum == crc32c(buffer[CRC_BYTES:])
+    )
+    if not is_valid:
+        return None
+    return EntryHeader(
+        name, first, last, 1, CODECS[0], time_ms, flags, size, size, 0, name_end, CRC_BYTES
+    )
 
 
 def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 from crc32c import crc32c
@@ -108,9 +107,12 @@ def summary_of(content: bytes, header: BatchHeader) -> tuple[int, bool]:
     every record has a key.
     """
     _check_count(header)
-    with suppress(IndexError):
-        if not header.attributes & LOG_APPEND_TIME and (found := _scan(content, header.records)):
-            return header.base_timestamp_ms + found[0], found[1]
+    try:
+        found = None if header.attributes & LOG_APPEND_TIME else _scan(content, header.records)
+    except IndexError:
+        found = None
+    if found:
+        return header.base_timestamp_ms + found[0], found[1]
     records = records_of(content, header)
     return max(one[0] for one in records), all(one[1] is not None for one in records)
 

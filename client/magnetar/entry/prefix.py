@@ -21,7 +21,9 @@ from magnetar.entry.layout import VERSION_AT
 from magnetar.errors import InvalidArgument, InvalidFrame
 
 _FIXED = struct.Struct("<IBBHQqq")
-_AFTER_CHECKSUM = struct.Struct("<BBHQqq")
+_FIXED_BYTES = _FIXED.size
+_pack_checked = struct.Struct("<BBHQqq").pack
+_pack_checksum = struct.Struct("<I").pack
 _WATERMARK = struct.Struct("<q")
 _ORIGIN = struct.Struct("<QqB")
 _MARK = struct.Struct("<qq")
@@ -107,10 +109,8 @@ def encode_prefix(prefix: Prefix) -> bytes:
 
 def encode_plain_prefix(owner_epoch: int, append_time_ms: int, first_ordinal: int) -> bytes:
     """Encode a prefix without optional fields, faster than `encode_prefix`."""
-    body = _AFTER_CHECKSUM.pack(
-        _VERSION, 0, _FIXED.size, owner_epoch, append_time_ms, first_ordinal
-    )
-    return crc32c(body).to_bytes(4, "little") + body
+    body = _pack_checked(_VERSION, 0, _FIXED_BYTES, owner_epoch, append_time_ms, first_ordinal)
+    return _pack_checksum(crc32c(body)) + body
 
 
 def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
@@ -129,6 +129,11 @@ def parse_prefix(body: Buffer) -> tuple[Prefix, memoryview]:
     if not flags and size == _FIXED.size:
         return Prefix(epoch, time_ms, ordinal), view[size:]
     return _parse_optional(view[:size], flags, Prefix(epoch, time_ms, ordinal)), view[size:]
+
+
+def prefix_bytes(body: Buffer) -> int:
+    """Return the size of the prefix of a stored entry that was parsed before."""
+    return body[_SIZE_AT] | body[_SIZE_AT + 1] << 8
 
 
 def batch_flags(body: Buffer) -> int:

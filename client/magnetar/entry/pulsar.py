@@ -60,7 +60,7 @@ def split(batch: memoryview) -> tuple[Metadata, memoryview]:
     end = PREFIX.size + size
     if magic != MAGIC or end > len(batch):
         raise InvalidFrame("invalid Pulsar batch: it must begin with a checksum and its metadata")
-    return parse_metadata(bytes(batch[PREFIX.size : end])), batch[end:]
+    return parse_metadata(batch[PREFIX.size : end].tobytes()), batch[end:]
 
 
 def parse_metadata(encoded: bytes) -> Metadata:

@@ -20,7 +20,7 @@ from magnetar.entry import (
     with_schema_version,
     with_transaction,
 )
-from magnetar.entry.encode import NO_COLUMNS
+from magnetar.entry.encode import COPIED_BYTES, NO_COLUMNS, encode_message
 from magnetar.errors import MagnetarError
 from magnetar.message_id import MessageId, new_message_id
 from magnetar.runtime.clock import Clock
@@ -205,7 +205,14 @@ class Batch:
             payloads, self.payloads = self.payloads, []
             self.count = len(payloads)
             columns = NO_COLUMNS
-            if self.options or self.sequence_ids or schema_version != NO_SCHEMA_VERSION:
+            has_columns = self.options or self.sequence_ids or schema_version != NO_SCHEMA_VERSION
+            is_small = self.count == 1 and self.size_bytes <= COPIED_BYTES
+            if is_small and not (has_columns or codec or self.participant):
+                self.encoded = encode_message(
+                    producer_name, self.first_sequence_id, payloads[0], clock.wall_ms()
+                )
+                return self.encoded
+            if has_columns:
                 columns, self.options = self._columns(), []
                 if columns.deliver_at_ms is not None and min(columns.deliver_at_ms) < 0:
                     self.due_ms = list(columns.deliver_at_ms)

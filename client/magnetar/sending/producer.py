@@ -48,7 +48,7 @@ from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction, check_open, working
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
-from magnetar.wire.frames import encode_batches
+from magnetar.wire.frames import decode_only_receipt, encode_batches
 from magnetar.wire.multiplex import Substream
 
 _log = logging.getLogger(__name__)
@@ -757,7 +757,15 @@ class Producer(KeptLink, Closable, Generic[Content]):
             )
 
     async def _read(self, stream: Stream) -> NoReturn:
-        await stream.read_forever(lambda frame: self._receipts(_parsed(frame)))
+        await stream.read_forever(self._on_frame)
+
+    def _on_frame(self, frame: bytes) -> None:
+        receipt = decode_only_receipt(frame)
+        if receipt is None or self._core.paused or receipt.HasField("error"):
+            self._receipts(_parsed(frame))
+        else:
+            self._held_up = None
+            self._on_receipt(receipt, None)
 
     async def _watch_expiry(self) -> NoReturn:
         while True:
@@ -786,25 +794,28 @@ class Producer(KeptLink, Closable, Generic[Content]):
             self._held_up = None
         for receipt in receipts:
             error = to_exception(receipt.error) if receipt.HasField("error") else None
-            parts = _stored_parts(receipt) if receipt.parts else ()
-            try:
-                batch = self._core.receipt(
-                    receipt.first_sequence_id,
-                    receipt.count,
-                    receipt.ledger_id,
-                    receipt.entry_id,
-                    error,
-                    parts,
-                )
-            except InvalidFrame as broken:
-                raise ConnectionFailed(f"{broken}; reconnecting") from broken
-            if batch is not None:
-                self._report_settled([batch])
-                if self._fails_together and isinstance(batch.outcome, MagnetarError):
-                    skipped = ConnectionFailed(f"an earlier message was refused: {batch.outcome}")
-                    self._report_settled(self._core.fail_all(skipped))
+            self._on_receipt(receipt, error)
         if reply.closed:
             self._detached.set()
+
+    def _on_receipt(self, receipt: pb.Receipt, error: MagnetarError | None) -> None:
+        parts = _stored_parts(receipt) if receipt.parts else ()
+        try:
+            batch = self._core.receipt(
+                receipt.first_sequence_id,
+                receipt.count,
+                receipt.ledger_id,
+                receipt.entry_id,
+                error,
+                parts,
+            )
+        except InvalidFrame as broken:
+            raise ConnectionFailed(f"{broken}; reconnecting") from broken
+        if batch is not None:
+            self._report_settled((batch,))
+            if self._fails_together and isinstance(batch.outcome, MagnetarError):
+                skipped = ConnectionFailed(f"an earlier message was refused: {batch.outcome}")
+                self._report_settled(self._core.fail_all(skipped))
 
     def _report_settled(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
@@ -818,7 +829,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             self.on_settled()
         if self._had_transaction:  # the next batch may be one to refuse
             self._wake_writer()
-        self._wake()
+        if self._core.pending_bytes or self._keep_alive.due:
+            self._wake()
 
     def _wake(self) -> None:
         waker, core = self._waker, self._core

@@ -139,6 +139,8 @@ class ProducerCore:
         self._batch_bytes = self.limits.batch_bytes
         """The maximum size of a batch. The topic's message size limit applies to batches too."""
         self._batch_messages = self.limits.batch_messages
+        self._first_bytes = 0
+        """The size below which a message needs no checks if none is pending."""
         self.publish_rate = 0, 0
         self._throttled_until_s = -math.inf
         """When the broker last stopped throttling this producer, or infinity while it is
@@ -208,6 +210,12 @@ class ProducerCore:
             self.joined = True
             return batch
         self._free_bytes, self.joined = 0, False
+        is_plain = sequence_id is None and not delayed and transaction is None
+        is_next = (
+            self._next_sequence_id is not None and self._next_sequence_id > self._last_timed_out
+        )
+        if is_plain and is_next and not self.pending_bytes and size < self._first_bytes:
+            return self._add_first(content, options, size)
         if transaction is not None:
             self._check_transactional(sequence_id, delayed)
         if size - OVERHEAD_BYTES > self.max_message_bytes:
@@ -269,6 +277,20 @@ class ProducerCore:
                 # Each message takes at least its overhead, so this enforces the message limit.
                 (self._batch_messages - len(batch.payloads)) * OVERHEAD_BYTES,
             )
+        return batch
+
+    def _add_first(self, content: bytes, options: Options | None, size: int) -> Batch:
+        """Like `add`, for a small message without delay, id or transaction if none is pending."""
+        sequence_id = self._next_sequence_id
+        assert sequence_id is not None
+        batch = self._open = Batch(sequence_id, self._clock.monotonic_s())
+        if options is not None:
+            batch.options.append((0, options))
+        batch.payloads.append(content)
+        batch.size_bytes = self.pending_bytes = size
+        self._refused_bytes = 0
+        self._last_added = sequence_id
+        self._next_sequence_id = sequence_id + 1
         return batch
 
     def add_many(
@@ -448,6 +470,7 @@ class ProducerCore:
         )
         self._batch_messages = paced_size(self.limits.batch_messages, messages_per_s)
         self.publish_rate = messages_per_s, bytes_per_s
+        self._first_bytes = self._batch_bytes if self.limits.batching else 0
         self._free_bytes = 0
         self._set_throttled(throttled)
 
@@ -465,8 +488,11 @@ class ProducerCore:
     @property
     def sendable(self) -> bool:
         """Whether `next_batches` would return anything now."""
-        if self._open is None and not self._queue:
-            return False
+        if not self._queue:
+            if self._open is None:
+                return False
+            if not (self._in_flight or self._withheld_batches or self._open.participant):
+                return self._linked and not self.paused
         in_flight = len(self._in_flight)
         if not self._linked or in_flight >= self.limits.batches_in_flight - self._withheld_batches:
             return False
@@ -761,7 +787,8 @@ class ProducerCore:
         if isinstance(outcome, tuple):
             self.acknowledged_messages += batch.count
             self._last_acknowledged = last = batch.last_sequence_id
-            self.last_sequence_id = max(self.last_sequence_id, last)
+            if last > self.last_sequence_id:
+                self.last_sequence_id = last
         elif self._oldest() is None:
             # The batch is certainly not stored and has no successors, so its ids can be reused.
             self._added_up_to(batch.waiting_sequence_id - 1)

@@ -8,6 +8,7 @@ caller then uses the generated code.
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -21,6 +22,10 @@ Buffer = bytes | bytearray | memoryview
 _FIELD_1 = b"\x0a"  # MultiplexFrame.data
 _FIELD_2 = b"\x12"  # ProduceRequest.batches and ConsumeReply.deliveries: field 2, bytes
 _MASK_64 = (1 << 64) - 1
+_START = struct.Struct("BBB")
+"""The tag of a field, and a length that takes two bytes."""
+_pack_start = _START.pack
+_read_start = _START.unpack_from
 
 
 class Delivered(NamedTuple):
@@ -69,7 +74,10 @@ def encode_batches(batches: Iterable[Buffer]) -> bytes:
     """Encode a `ProduceRequest` that contains only batches."""
     parts: list[Buffer] = []
     for batch in batches:
-        parts += (_FIELD_2, _varint(len(batch)), batch)
+        if 0x80 <= (size := len(batch)) < 0x4000:
+            parts += (_pack_start(0x12, size & 0x7F | 0x80, size >> 7), batch)
+        else:
+            parts += (_FIELD_2, _varint(size), batch)
     return b"".join(parts)
 
 
@@ -89,9 +97,19 @@ def _fields_2(frame: bytes) -> list[memoryview] | None:
 def decode_batches(frame: bytes) -> list[memoryview] | None:
     """Return views of the batches in a `ProduceRequest`, or None if it has any other field."""
     size = len(frame) - 3
-    if 0x80 <= size < 0x4000 and frame.startswith(bytes((0x12, size & 0x7F | 0x80, size >> 7))):
+    if 0x80 <= size < 0x4000 and _read_start(frame) == (0x12, size & 0x7F | 0x80, size >> 7):
         return [memoryview(frame)[3:]]  # one small batch, whose length takes two bytes
     return _fields_2(frame) if frame else None
+
+
+def decode_only_receipt(frame: bytes) -> pb.Receipt | None:
+    """Return the receipt of a `ProduceReply` that has one short one and nothing else, or None."""
+    if not (2 < len(frame) < 0x82 and frame[0] == 0x12 and frame[1] == len(frame) - 2):
+        return None
+    try:
+        return pb.Receipt.FromString(frame[2:])
+    except DecodeError:
+        return None
 
 
 def encode_single(stream_id: int, payload: bytes) -> bytes:

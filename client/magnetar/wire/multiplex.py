@@ -38,10 +38,12 @@ With `FRAME_BYTES`, twelve busy producers published a fifth less than with a cal
 """
 SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
-"""The max number of payloads in one frame.
+"""The max number of payloads in one frame, unless half of the call's streams are more.
 
 If all pending batches travelled in one frame, the client, broker and bookies would work in turn.
+Each further frame, however, costs a commit at every bookie.
 """
+MAX_FRAME_PAYLOADS: Final = 128
 
 
 class Substream:
@@ -273,6 +275,7 @@ class Multiplexer:
     def __init__(self, max_frame_bytes: int = FRAME_BYTES) -> None:
         self._max_frame_bytes = max_frame_bytes
         self._frame_bytes = FRAME_BYTES
+        self._frame_payloads = FRAME_PAYLOADS
         self.streams: dict[int, Substream] = {}
         self.create_future = asyncio.get_running_loop().create_future
         self._queue: deque[_QueuedFrame] = deque()
@@ -296,6 +299,8 @@ class Multiplexer:
             )
         stream = self.streams[stream_id] = Substream(self, stream_id)
         self._frame_bytes = min(len(self.streams) * FRAME_BYTES, self._max_frame_bytes)
+        half = (len(self.streams) + 1) // 2
+        self._frame_payloads = min(max(half, FRAME_PAYLOADS), MAX_FRAME_PAYLOADS)
         return stream
 
     def remove(self, stream: Substream) -> None:
@@ -324,7 +329,7 @@ class Multiplexer:
         size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
         last = self._queue[-1] if self._queue else self._queue_frame()
         if (count := len(last.payloads)) and (
-            count >= FRAME_PAYLOADS or last.size_bytes + size_bytes > self._frame_bytes
+            count >= self._frame_payloads or last.size_bytes + size_bytes > self._frame_bytes
         ):
             last = self._queue_frame()
         last.stream_ids.append(stream_id)

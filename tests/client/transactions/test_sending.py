@@ -163,19 +163,17 @@ async def test_what_a_transaction_cannot_have_is_refused_and_changes_nothing(clu
 async def test_a_batch_whose_receipt_is_lost_is_never_delivered_twice(
     cluster, monkeypatch, deduplication
 ):
-    client, handle = cluster.client, Producer._receipts
+    client = cluster.client
     await client.admin.topics.create("out")
     await client.admin.policies.set({"deduplication": deduplication}, topic="out")
     await client.admin.topics.unload("out")
     producer = await client.create_producer("out")
 
-    def lose(self, reply):
-        if reply.receipts:
-            monkeypatch.undo()
-            raise ConnectionFailed("cut")
-        handle(self, reply)
+    def lose(_self, _receipt, _error):
+        monkeypatch.undo()
+        raise ConnectionFailed("cut")
 
-    monkeypatch.setattr(Producer, "_receipts", lose)
+    monkeypatch.setattr(Producer, "_on_receipt", lose)
     transaction = client.transaction()
     producer.send(b"a", transaction=transaction)
     if deduplication:

@@ -103,15 +103,16 @@ async def write_all(stream, payloads):
     stream.close()
 
 
-async def test_the_writes_of_many_streams_share_frames():
-    async with connected(100) as (one, other, sent):
+@pytest.mark.parametrize(("streams", "frames"), [(48, 1), (49, 2), (100, 2), (256, 2), (257, 3)])
+async def test_the_writes_of_many_streams_share_frames(streams, frames):
+    async with connected(streams) as (one, other, sent):
         for stream_id, stream in one.streams.items():
             await stream.write(b"%d" % stream_id)
 
         assert [await anext(stream) for stream in other.streams.values()] == [
-            b"%d" % stream_id for stream_id in range(100)
+            b"%d" % stream_id for stream_id in range(streams)
         ]
-        assert len(sent) == 3
+        assert len(sent) == frames
 
 
 @pytest.mark.parametrize("kind", [InvalidFrame, BaseException])
