@@ -2,87 +2,118 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from xml.etree import ElementTree
+from types import SimpleNamespace
 
 import pytest
 
 from bench.peers import report
-from bench.peers.load import Counter, Load, Phase, open_counters
+from bench.peers.bottleneck import limit_of
+from bench.peers.clients.sdk import Load
+from bench.peers.counters import Counter, Phase, open_counters
 from bench.peers.workloads import Workload
+
+IDLE = {
+    "server_cpu_us": 10,
+    "client_cpu_us": 2,
+    "cores_busy": 0.4,
+    "disk_busy": 0.2,
+    "server_thread_busy": 0.3,
+    "client_thread_busy": 0.1,
+}
 
 
 class Confirming:
-    """A client that confirms one message per wait, and stops the load after 50 messages."""
+    """A producer that confirms each message in the next turn, and stops the load after 50."""
 
-    def __init__(self, load, counters, error=None):
-        self._load, self._counters, self._error = load, counters, error
-        self.unconfirmed, self.keys, self.most_unconfirmed = [], [], 0
+    def __init__(self, counters, error=None):
+        self._counters, self._error = counters, error
+        self.unconfirmed, self.keys, self.most_unconfirmed = 0, [], 0
 
-    def send(self, slot, _payload, key):
-        self.unconfirmed.append(slot)
-        self.keys.append(key)
-        self.most_unconfirmed = max(self.most_unconfirmed, len(self.unconfirmed))
-
-    async def wait(self):
+    def send(self, _payload, partition_key):
+        self.unconfirmed += 1
+        self.keys.append(partition_key)
+        self.most_unconfirmed = max(self.most_unconfirmed, self.unconfirmed)
         self._counters[Counter.PHASE] = Phase.STOPPING if len(self.keys) >= 50 else Phase.MEASURING
-        self._load.confirmed(self.unconfirmed.pop(0), self._error)
+        return self
+
+    def add_done_callback(self, callback):
+        asyncio.get_running_loop().call_soon(self._confirm, callback)
+
+    def _confirm(self, callback):
+        self.unconfirmed -= 1
+        callback(SimpleNamespace(error=self._error))
 
 
 async def test_the_load_keeps_its_window_and_counts_every_confirmation(tmp_path):
     counters = open_counters(tmp_path / "counters")
-    load = Load(Workload("test", "test", partitions=4, window=8), counters)
-    client = Confirming(load, counters)
+    producer = Confirming(counters)
 
-    await load.run(client)
+    await Load(Workload("test", "test", partitions=4, window=5), counters, [producer.send]).run()
 
-    assert (client.most_unconfirmed, len(set(client.keys))) == (8, 50)
+    assert (producer.most_unconfirmed, len(set(producer.keys))) == (5, 50)
     assert open_counters(tmp_path / "counters")[Counter.CONFIRMED] == 50
 
 
 async def test_a_refused_message_fails_the_load(tmp_path):
     counters = open_counters(tmp_path / "counters")
-    load = Load(Workload("test", "test", window=2), counters)
+    load = Load(
+        Workload("test", "test", window=2), counters, [Confirming(counters, "refused").send]
+    )
 
     with pytest.raises(RuntimeError, match="refused"):
-        await load.run(Confirming(load, counters, "refused"))
+        await load.run()
+
+
+def results_of(rates: dict[tuple[str, str], list]) -> dict:
+    runs = [
+        {"round": number, "workload": "publish", "system": system}
+        | ({"messages_per_s": rate, **IDLE} if rate else {"failure": "it hung"})
+        for (system, _), values in rates.items()
+        for number, rate in enumerate(values)
+    ]
+    systems = {system: {"version": "1", "client": client} for system, client in rates}
+    return {"systems": systems, "latencies": [], "runs": runs}
 
 
 def test_a_ratio_is_the_median_of_the_rounds_in_which_both_systems_ran(tmp_path):
-    rates = {"Ours": [100, 400, 300, 500], "Theirs": [200, 100, 100, None]}
-    runs = [
-        {"round": number, "workload": "publish", "system": system}
-        | ({"messages_per_s": rate} if rate else {"failure": "it hung"})
-        for system, values in rates.items()
-        for number, rate in enumerate(values)
-    ]
-    results = {"systems": dict.fromkeys(rates, "1"), "runs": runs}
+    results = results_of(
+        {("Ours", "kafka"): [100, 400, 300, 500], ("Theirs", "kafka"): [200, 100, 100, None]}
+    )
 
     report.write(tmp_path / "peers.json", results)
 
-    assert "| publish 1 KB | 350 | 100 (3.00) |" in report.table(results, "messages_per_s")
+    assert "| full batches | 350 | 100 (3.00) |" in report.as_markdown(results)
     assert json.loads((tmp_path / "peers.json").read_text()) == results
-    assert "350" in ElementTree.parse(tmp_path / "peers.svg").getroot().itertext()
 
 
-def test_each_port_is_compared_with_the_same_port_of_the_last_release():
-    released = f"Magnetar {report.LAST_RELEASE[0]}"
-    cpu_us = {
-        "Magnetar": [10, 30, 20],
-        released: [100, 100, 50],
-        "Magnetar with Kafka's client": [60, 60, 60],
-        f"{released} with Kafka's client": [120, 100, 300],
-        "Magnetar with Pulsar's client": [70, 70, 70],
-    }
-    runs = [
-        {"round": number, "workload": "publish", "system": system, "server_cpu_us": value}
-        for system, values in cpu_us.items()
-        for number, value in enumerate(values)
-    ]
+def test_only_systems_with_the_same_client_are_compared():
+    rates = {("SDK", "magnetar"): [900], ("Port", "pulsar"): [100], ("Pulsar", "pulsar"): [200]}
 
-    text = report.as_markdown({"systems": dict.fromkeys(cpu_us, "1"), "runs": runs})
+    lines = report.as_markdown(results_of(rates)).splitlines()
 
-    assert text.splitlines()[-2:] == [
-        "| publish 1 KB | Magnetar | 0.30 | – | – | – |",
-        "| publish 1 KB | Magnetar with Kafka's client | 0.50 | – | – | – |",
-    ]
+    assert {"| full batches | 900 |", "| full batches | 100 | 200 (0.50) |"} <= set(lines)
+    assert "| full batches | waiting (40%) | waiting (40%) |" in lines
+
+
+@pytest.mark.parametrize(
+    ("busy", "limit"),
+    [
+        ({}, "waiting"),
+        ({"disk_busy": 0.95}, "disk"),
+        ({"client_thread_busy": 0.95}, "client"),
+        ({"server_thread_busy": 0.95}, "servers"),
+        ({"cores_busy": 0.95, "disk_busy": 0.95}, "servers"),
+        ({"cores_busy": 0.95, "client_cpu_us": 30}, "client"),
+    ],
+)
+def test_a_run_names_its_limit(busy, limit):
+    assert limit_of(IDLE | busy) == limit
+
+
+def test_a_p99_needs_30_000_samples():
+    latencies_ns = [number * 1_000 for number in range(30_000)]
+
+    assert report.percentiles(latencies_ns) == {"samples": 30_000, "p50_ms": 15, "p99_ms": 29.7}
+    assert report.percentiles(latencies_ns[:-1]).keys() == {"samples", "p50_ms"}

@@ -1,5 +1,6 @@
 import java.util.concurrent.atomic.AtomicLong;
 import org.apache.pulsar.client.api.PulsarClient;
+import org.apache.pulsar.client.api.SizeUnit;
 import org.apache.pulsar.client.api.SubscriptionInitialPosition;
 import org.apache.pulsar.client.api.SubscriptionType;
 
@@ -10,7 +11,8 @@ final class PulsarClients implements Clients {
 
     PulsarClients(Run run) throws Exception {
         this.run = run;
-        client = PulsarClient.builder().serviceUrl(run.text("address")).build();
+        // The batch buffers of 100 partitions exceed the default limit. The window bounds the memory.
+        client = PulsarClient.builder().serviceUrl(run.text("address")).memoryLimit(0, SizeUnit.BYTES).build();
     }
 
     public Producer openProducer() throws Exception {
