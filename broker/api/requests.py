@@ -295,7 +295,7 @@ class AccessMode(IntEnum):
     EXCLUSIVE_WITH_FENCING = 3
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # not frozen, which would slow down acknowledgements
 class MessagePosition:
     """A reference to one, several or all messages of an entry.
 
@@ -432,6 +432,12 @@ class Delivery(NamedTuple):
     """
     last_chance: bool = False
     """True if the messages in `suspects` reach the `max_deliveries` limit with this delivery."""
+
+
+class WholeDelivery(Delivery):
+    """The first delivery of a whole entry, which is neither a chunk nor encrypted."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -364,7 +364,7 @@ class Topic:
 
         Count the entry towards the next checkpoint, and wake waiting producers and replication.
         """
-        self.state.entry_stored(size_bytes)
+        self.state.entries_stored(1, size_bytes)
         self.publishing.release_if_below_limit()
         self.replication.messages_stored()
 
@@ -468,7 +468,7 @@ class Topic:
 
     def release_producers(self) -> None:
         """Wake the blocked producers, so that they check whether they may publish again."""
-        self.publishing.release_waiters()
+        self.publishing.limits_changed()
         self.replication.receiver.wake()
 
     def next_consumer_id(self) -> int:

@@ -351,11 +351,9 @@ class TopicState:
             return self.level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self.level() >= SUSPECTS
 
-    def entry_stored(self, size_bytes: int) -> None:
-        """Count a stored entry, and write a checkpoint if enough data was stored since the last
-        checkpoint.
-        """
-        self._since_entries += 1
+    def entries_stored(self, count: int, size_bytes: int) -> None:
+        """Count stored entries, and write a checkpoint if enough was stored since the last one."""
+        self._since_entries += count
         self._since_bytes += size_bytes
         if (
             self._since_entries >= self._limits.checkpoint_entries

@@ -1,7 +1,8 @@
-"""Guards the cost of a batch of one message by counting Python calls, without a clock."""
+"""Guards the cost of single messages by counting Python calls, without a clock."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from functools import partial
 
 import pytest
@@ -15,7 +16,6 @@ from tests.support.cluster import ClusterOnDisk
 PRODUCERS = 40
 
 
-@pytest.mark.extended
 async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
     cluster = ClusterOnDisk(tmp_path)
     async with cluster, client_of(cluster) as client:
@@ -23,9 +23,9 @@ async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
 
         calls = await calls_per_message([partial(one.send, bytes(1_000)) for one in producers])
 
-    assert 10 < total(calls, "broker/") < 50
+    assert 10 < total(calls, "broker/") < 23
     assert 0 < total(calls, "broker/topic/publishing/publishing.py:_count_and_release") < 0.5
-    assert 10 < total(calls, "client/magnetar/sending/") < 36
+    assert 10 < total(calls, "client/magnetar/sending/") < 26
     assert total(calls, "client/magnetar/sending/producer.py:_write") < 0.5
 
 
@@ -42,4 +42,35 @@ async def test_many_producers_of_one_pulsar_connection():
 
         calls = await calls_per_message([send_with_all])
 
-    assert 10 < total(calls, "broker/", "client/magnetar/entry/") / PRODUCERS < 82
+    assert 10 < total(calls, "broker/", "client/magnetar/entry/") / PRODUCERS < 42
+
+
+@pytest.mark.parametrize(
+    ("subscriptions", "is_shared", "max_calls"), [(1, True, 58), (10, False, 25)]
+)
+async def test_deliveries_and_acknowledgements_of_pulsars_consumers(
+    subscriptions, is_shared, max_calls
+):
+    async with broker() as (node, _), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        for number in range(subscriptions):
+            options = {"subscription": f"s{number}", "consumer_id": number, "type": int(is_shared)}
+            await client.subscribe(TOPIC, **options)
+
+        async def pass_through() -> None:
+            for _ in range(PRODUCERS):
+                client.publish(bytes(1_000))
+            received = defaultdict(list)
+            for _ in range(PRODUCERS * subscriptions):
+                _, delivery, _ = await client.next("deliver")
+                received[delivery.consumer_id].append(delivery.message_id)
+            for number, message_ids in received.items():
+                await client.request(
+                    "ack", "ack_result", consumer_id=number, message_ids=message_ids
+                )
+
+        calls = await calls_per_message([pass_through])
+
+    of_publishing = total(calls, "broker/topic/publishing/", "broker/protocols/pulsar/producers")
+    of_broker = total(calls, "broker/", "client/magnetar/entry/") - of_publishing
+    assert 5 < of_broker / PRODUCERS / subscriptions < max_calls

@@ -475,8 +475,8 @@ CATALOG: tuple[Mutant, ...] = (
         "M3: after a ledger failed its pending entries are added again in another order",
         (
             "ledger/chain.py",
-            "        self._send(writer, (body for",
-            "        self._pending.reverse()\n        self._send(writer, (body for",
+            "        self._send(writer, islice(",
+            "        self._pending.reverse()\n        self._send(writer, islice(",
         ),
         workload="log",
     ),
@@ -539,6 +539,42 @@ CATALOG: tuple[Mutant, ...] = (
             "broker/topic/dispatch/sender.py",
             "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
             "",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
+        "whole_entries_ignore_holes",
+        "entries that are sent together include acknowledged ones",
+        (
+            "broker/topic/dispatch/whole_entries.py",
+            "sender.host.cursor.mask(ordinal, free_messages) | 1 << free_messages",
+            "1 << free_messages",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
+        "whole_acknowledgements_not_written",
+        "M4: entries that are acknowledged together are left out of the next record",
+        (
+            "broker/topic/subscriptions/acknowledging.py",
+            "        self._delta.add_chunks(acknowledged.chunks.items())\n",
+            "",
+        ),
+        workload="cluster",
+    ),
+    _mutant(
+        "checkpoint_before_its_group",
+        "I6: a checkpoint covers a group of entries, but lacks their sequence ids",
+        (
+            "broker/topic/publishing/publishing.py",
+            "        self._state.entries_stored(len(entries), total_bytes)\n",
+            "",
+        ),
+        (
+            "broker/topic/publishing/publishing.py",
+            "        remember = self._state.sources.stored\n",
+            "        self._state.entries_stored(len(entries), 0)\n"
+            "        remember = self._state.sources.stored\n",
         ),
         workload="cluster",
     ),
@@ -1559,8 +1595,13 @@ CATALOG: tuple[Mutant, ...] = (
         "X5: consumers read past an open transaction in the tail cache",
         (
             "broker/topic/log/log_reader.py",
-            "min(self.limit, self.log.transactions.open_from)",
-            "self.limit",
+            ">= min(self.limit, self.log.transactions.open_from)",
+            ">= self.limit",
+        ),
+        (
+            "broker/topic/log/log_reader.py",
+            "limit = min(self.limit, self.log.transactions.open_from)",
+            "limit = self.limit",
         ),
         workload="transactions",
     ),

@@ -101,6 +101,9 @@ class KafkaConnection(asyncio.Protocol):
         self._idle = IdleTimer(self._limits.idle_timeout_s, self._changed.wake)
         self._stall = IdleTimer(STALL_TIMEOUT_S, self._changed.wake)
         self._is_lost = self._is_write_paused = self._must_finish = False
+        self._awaits_request = False
+        """Whether the task waits for the start of the next request."""
+        self._small_bytes = min(self._limits.max_request_bytes, SMALL_REQUEST_BYTES)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
@@ -123,6 +126,8 @@ class KafkaConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
+        if self._awaits_request and not self._received and self._produce_at_once(data):
+            return
         memory = self._context.broker.memory
         ahead_bytes = (
             memory.socket_read_ahead_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
@@ -131,6 +136,28 @@ class KafkaConnection(asyncio.Protocol):
             self._stall.restart()
         if self._received.add(data, ahead_bytes):
             self._changed.wake()
+
+    def _produce_at_once(self, data: bytes) -> bool:
+        """Handle data that is one small Produce request, unless it needs the task."""
+        size = len(data) - SIZE.size
+        is_produce = data.startswith(PRODUCE_KEY, SIZE.size) and SIZE.unpack_from(data)[0] == size
+        if not (is_produce and size <= self._small_bytes and self._may_continue()):
+            return False
+        if not self._login.is_in_use or self._login.expects_bare_token or self._task.cancelling():
+            return False
+        try:
+            header, request = parse_request(data[SIZE.size :])
+        except FAILURES:
+            return False
+        if header.client_id != self._client.header.client_id:
+            return False
+        if (pending := self._producers.produce_at_once(request)) is None:
+            return False
+        self._idle.restart()
+        self._responses.append((header, pending))
+        if not pending.missing:
+            self._respond()
+        return True
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
@@ -251,6 +278,12 @@ class KafkaConnection(asyncio.Protocol):
             raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
 
     async def _next_frame(self) -> bytes | LargeRequest:
+        if len(self._received) < SIZE.size and self._may_continue():
+            self._awaits_request = True
+            try:
+                await self._receive(SIZE.size)
+            finally:
+                self._awaits_request = False
         if not self._may_continue():
             self._idle.restart()
             while not self._may_continue():
@@ -259,7 +292,7 @@ class KafkaConnection(asyncio.Protocol):
             await self._receive(SIZE.size)
         (size,) = SIZE.unpack_from(self._received)
         limit = self._limits.max_request_bytes if self._login.is_done else MAX_LOGIN_FRAME_BYTES
-        if size > min(limit, SMALL_REQUEST_BYTES) and self._login.is_done:
+        if size > self._small_bytes and self._login.is_done:
             if len(self._received) < SIZE.size + len(PRODUCE_KEY):
                 await self._receive(SIZE.size + len(PRODUCE_KEY))
             if self._received.startswith(PRODUCE_KEY, SIZE.size):

@@ -10,12 +10,14 @@ from broker.api.refusal import Refusal
 from broker.api.requests import ChecksumMismatch
 from broker.protocols.kafka.configs import ProduceRules
 from broker.protocols.kafka.errors import Code
-from magnetar.entry import WireProtocol, encode_foreign, kafka
+from magnetar.entry import EntryHeader, WireProtocol, kafka
 from magnetar.entry.compression import ExpandsTooFar
+from magnetar.entry.encode import wrap_foreign
 from magnetar.errors import InvalidFrame, MessageTooLarge
 from tenants.policies import INT64_MAX
 
 NO_TIMESTAMP: Final = -1
+_KAFKA: Final = int(WireProtocol.KAFKA)
 
 
 class Inbound(NamedTuple):
@@ -27,10 +29,12 @@ class Inbound(NamedTuple):
     content: bytes
     """The records without compression."""
 
-    def encode(self, producer_name: str, sequence_ids: tuple[int, int] | None) -> bytes:
-        """Return the batch to store: Kafka's bytes behind Magnetar's header."""
-        return encode_foreign(
-            WireProtocol.KAFKA,
+    def encode(
+        self, producer_name: str, sequence_ids: tuple[int, int] | None
+    ) -> tuple[bytes, EntryHeader]:
+        """Return the batch to store, which is Kafka's bytes behind a header, and that header."""
+        return wrap_foreign(
+            _KAFKA,
             self.batch,
             producer_name,
             sequence_ids,

@@ -20,9 +20,9 @@ from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.protocols.kafka import delays
 from broker.protocols.kafka.client import Client, concurrently
-from broker.protocols.kafka.configs import produce_rules
+from broker.protocols.kafka.configs import ProduceRules, produce_rules
 from broker.protocols.kafka.errors import FAILURES, WRITING, Code, described
-from broker.protocols.kafka.inbound import check_header, check_records
+from broker.protocols.kafka.inbound import Inbound, check_header, check_records
 from broker.protocols.kafka.large_requests import SkippedBatch
 from broker.protocols.kafka.messages.records import (
     ProducedPartition,
@@ -33,14 +33,15 @@ from broker.protocols.kafka.messages.records import (
 from broker.protocols.kafka.recompression import recompressed
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.strict_ids import (
+    EPOCH_UNIT,
     WRAP,
     OutOfOrder,
     last_pushed,
     predates_restore,
     strict_range,
 )
-from magnetar.entry import with_transaction
-from magnetar.entry.kafka import TRANSACTIONAL, BatchHeader, records_of
+from magnetar.entry import EntryHeader, with_transaction
+from magnetar.entry.kafka import COMPRESSION, TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -151,6 +152,34 @@ class Producers:
             if result.error:  # closing the connection makes the client refresh its metadata
                 raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
         return None
+
+    def produce_at_once(self, request: ProduceRequest) -> Pending | None:
+        """Submit a small request's batches. If `produce` might wait for one, only return None."""
+        broker = self.client.broker
+        is_plain = request.acks and request.transactional_id is None
+        if not is_plain or not broker.memory.writes.is_low():
+            return None
+        pending = Pending(ProduceResponse())
+        ready = []
+        for batch in self._batches(request, pending):
+            producer = self.open.get(batch.key)
+            if producer is None or batch.header.attributes & (COMPRESSION | TRANSACTIONAL):
+                return None
+            session = producer.session
+            rules = produce_rules(session.policies)
+            if rules.compression or session.closed or session.is_limited:
+                return None
+            ready.append((batch, producer, rules))
+        now_ms = broker.clock.wall_ms()
+        for batch, producer, rules in ready:
+            producer.is_idle = False
+            try:
+                checked = check_records(batch.content, batch.header, rules, now_ms)
+                self._publish(batch, producer, checked, rules, now_ms)
+            except FAILURES as error:
+                self.fail(batch, error)
+        pending.missing -= 1
+        return pending
 
     async def _wait_for_memory(self, batches: list[Batch]) -> None:
         """Take one turn for the whole request, which may have hundreds of partitions."""
@@ -264,7 +293,6 @@ class Producers:
                 " reached a quota or rate limit; try again",
             )
         rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
-        append_time_ms = now_ms if rules.has_append_times else None
         checked = check_records(batch.content, header, rules, now_ms)
         if rules.compression:
             checked = await recompressed(checked, rules)
@@ -272,36 +300,47 @@ class Producers:
         joined = _open_transaction(batch, session)
         if joined is not None and joined.transactional_id != batch.transactional_id:
             await self._permit(joined.transactional_id)
+        self._publish(batch, producer, checked, rules, now_ms)
+        self._unyielded_bytes += len(checked.content)
+        if self._unyielded_bytes > TURN_BYTES:
+            self._unyielded_bytes = 0
+            await yield_to_loop()
+
+    def _publish(
+        self, batch: Batch, producer: Producer, checked: Inbound, rules: ProduceRules, now_ms: int
+    ) -> None:
+        session = producer.session
+        header = batch.header
+        append_time_ms = now_ms if rules.has_append_times else None
         session.limits_payloads = not rules.has_own_max
-        parts = []
+        parts: list[tuple[bytes, EntryHeader | None]] = []
         if delays.applies(session, header):
             records = records_of(checked.content, header)
             ids_of = partial(self._sequence_ids, batch, session)
-            parts = delays.split(session, header, records, now_ms, append_time_ms, ids_of)
+            split = delays.split(session, header, records, now_ms, append_time_ms, ids_of)
+            parts = [(part, None) for part in split]
         if parts:
             batch = batch._replace(has_delays=True)
         else:
             ids = None
             if header.producer_id >= 0:
                 ids = self._sequence_ids(batch, session, 0, header.records)
-            parts = [checked.encode(session.producer_name, ids)]
+            parts = [checked.encode(session.source.name, ids)]
         if header.attributes & TRANSACTIONAL:
-            parts = [with_transaction(parts[0], _transaction_of(batch, session))]
-        for part in parts:
-            if not producer.publish(batch, part):
+            parts = [(with_transaction(parts[0][0], _transaction_of(batch, session)), None)]
+        for part, entry_header in parts:
+            if not producer.publish(batch, part, entry_header):
                 raise NotOwner(f"{session.topic} is moving; send the batch again")
         batch.result.append_time_ms = append_time_ms or -1
         self.client.traffic.count_in(header.records, len(batch.content))
-        self._unyielded_bytes += len(checked.content)
-        if self._unyielded_bytes > TURN_BYTES:
-            self._unyielded_bytes = 0
-            await yield_to_loop()
 
     def _sequence_ids(
         self, batch: Batch, session: ProducerSession, index: int, count: int
     ) -> tuple[int, int]:
         epoch, first = batch.header.producer_epoch, (batch.header.base_sequence + index) % WRAP
         last = last_pushed(sources := session.sources)
+        if 0 <= last == epoch * EPOCH_UNIT + first - 1:
+            return last + 1, last + count
         # The topic lets an unknown producer begin anywhere, but not ahead of a batch that failed.
         if last < 0 and (lowest := self._lowest_unstored(batch)) < first:
             raise OutOfOrder(f"sequence number {first:,} is out of order; expected {lowest:,}")
@@ -402,11 +441,12 @@ class Producer:
         self._published: deque[Batch] = deque()
         self.is_idle = False
 
-    def publish(self, batch: Batch, encoded: bytes) -> bool:
+    def publish(self, batch: Batch, encoded: bytes, header: EntryHeader | None) -> bool:
         """Submit a batch, and return whether it will get a receipt."""
-        before = self.session.outstanding
-        self.session.publish(encoded)
-        if self.session.outstanding == before:
+        receipts = self.session.receipts
+        before = len(receipts)
+        self.session.publish(encoded, header)
+        if len(receipts) == before:
             return False
         self._published.append(batch)
         batch.pending.missing += 1

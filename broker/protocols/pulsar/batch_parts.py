@@ -39,6 +39,11 @@ class BatchParts:
         self._with_gaps: set[Key] = set()
         self._prune_at = SPARE_ENTRIES
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no part of a batch is remembered."""
+        return not (self._with_gaps or self._unconfirmed)
+
     def form_of(self, delivery: Delivery) -> PartForm:
         """Return the form for a delivery of a shared subscription, and remember it."""
         key = delivery.ledger_id, delivery.entry_id
@@ -104,6 +109,12 @@ class BatchParts:
             del self._unconfirmed[key]
             if not self._unconfirmed:
                 self._support.stop_waiting()
+
+    def allows_all(self, positions: list[MessagePosition]) -> bool:
+        """Return True if `may_acknowledge` would allow each position, and learn nothing from it."""
+        if not self.is_empty or self._session.has_divided:
+            return False
+        return self._support.is_confirmed or not any([one.batch_mask for one in positions])
 
     def may_acknowledge(self, position: MessagePosition) -> bool:
         """Return False for a whole entry of which the consumer has only a part."""

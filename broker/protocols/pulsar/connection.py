@@ -84,18 +84,26 @@ class PulsarConnection(asyncio.Protocol):
         """Handle the complete commands. An invalid or unexpected one drops the connection."""
         self._has_received = True
         try:
-            for name, body, batch in self._reader.feed(data):
-                if name == "send" and self._is_connected:
-                    self._producers.send(body, batch)
-                elif (handle := self._commands.get(name)) is not None:
-                    handle(body)
-                else:
-                    raise InvalidFrame(f"unexpected command {name}")
+            self._handle(data)
         except InvalidFrame as error:
             self.client.abort(str(error))
         except Exception:
             _log.exception("a command of Pulsar client %s failed", self.client.address)
             self.client.abort()
+
+    def _handle(self, data: bytes) -> None:
+        producers = self._producers
+        try:
+            for name, body, batch in self._reader.feed(data):
+                if name == "send" and self._is_connected:
+                    producers.send(body, batch)
+                elif (handle := self._commands.get(name)) is not None:
+                    producers.arrivals.publish()
+                    handle(body)
+                else:
+                    raise InvalidFrame(f"unexpected command {name}")
+        finally:
+            producers.arrivals.publish()
 
     # --- logging in
 

@@ -20,6 +20,7 @@ from broker.api.requests import (
     OpenConsumer,
     Repositioned,
     SubscriptionKind,
+    WholeDelivery,
 )
 from broker.api.single_ids import EARLY_CHUNK
 from broker.protocols.pulsar import commands_pb2 as pb
@@ -27,7 +28,7 @@ from broker.protocols.pulsar.batch_parts import BatchParts
 from broker.protocols.pulsar.client import NO_REQUEST, Client, Work
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
-from broker.protocols.pulsar.frames import encode, text
+from broker.protocols.pulsar.frames import DeliveryEncoder, encode, text
 from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import (
@@ -53,7 +54,8 @@ from broker.protocols.pulsar.unsent import Command, Unsent, UnsentTotal
 from broker.service.administration.requests import AuditEntry
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from magnetar.dead_letter import ABORTED_REASON
-from magnetar.entry import Formats, parse_header, parse_prefix
+from magnetar.entry import Formats, WireProtocol, parse_header, parse_prefix
+from magnetar.entry.foreign import foreign_batch_of
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -81,6 +83,7 @@ TYPES: Final = {
 Seeks = dict[tuple[str, str, str], int]
 """The ordinal that a reader has sought, by role, topic and subscription, until it reconnects."""
 
+_PULSAR: Final = int(WireProtocol.PULSAR)
 _log = logging.getLogger(__name__)
 
 
@@ -228,6 +231,7 @@ class Consumer:
         """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
         self._parts: BatchParts
+        self._encoder: DeliveryEncoder
         self._unsent = Unsent(self._client.write, consumers.unsent_total)
         self._partition = -1
         self._seek_key = ("", "", "")
@@ -276,6 +280,7 @@ class Consumer:
         name, subscription = TopicName.parse(text(request.topic)), text(request.subscription)
         _check_supported(request)
         self._partition = name.partition
+        self._encoder = DeliveryEncoder(self.id, self._partition, self._epoch)
         self._seek_key = (self._consumers.login.principal.role, name.full, subscription)
         start, time_ms = None, 0
         if request.start_ago_s:
@@ -313,42 +318,74 @@ class Consumer:
     # --- delivering
 
     def _deliver(self, deliveries: list[Delivery]) -> None:
-        client, session = self._client, self.session
+        session = self.session
         if session is None or self._close_request is not None:
             return
-        for delivery in deliveries:
-            is_renumbered = self._is_renumbered or (
-                self._cuts_erased and self._erased.renumbers(delivery, session.held)
-            )
-            batches = self._batches_of(delivery, is_renumbered)
-            if session.partly_acknowledged:
-                batches[0] = self._parts.without_acknowledged(delivery, batches[0])
-            if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
-                count = parse_header(parse_prefix(delivery.entry)[1]).count
-                charged = count - int.from_bytes(delivery.skip, "little").bit_count()
-                session.permits -= sum(map(self._permits_for, batches)) - charged
-            elif self._is_shared:
-                self._chunks.add(delivery, session.held)
-            is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
-            for outbound in batches:
-                entry_id, batch, _, pending = outbound
-                messages = self._permits_for(outbound)
-                self._traffic.count_out(messages, len(batch))
-                frame = encode(
-                    "deliver",
-                    len(batch),
-                    consumer_id=self.id,
-                    message_id=id_fields(delivery.ledger_id, entry_id, partition=self._partition),
-                    redelivery_count=delivery.redelivery_count,
-                    pending=words_of(pending) if pending else None,
-                    consumer_epoch=self._epoch,
-                )
-                if is_split or self._unsent.messages:
-                    self._unsent.add(Command(frame, batch, messages, needs_permit=is_split))
-                else:
-                    client.write(frame)
-                    client.write(batch)
+        at = 0
+        while at < len(deliveries):
+            if (sent := self._deliver_unchanged(session, deliveries, at)) == 0:
+                self._deliver_converted(session, deliveries[at])
+            at += sent or 1
         self._unsent.send(session.permits)
+
+    def _deliver_unchanged(
+        self, session: ConsumerSession, deliveries: list[Delivery], start: int
+    ) -> int:
+        """Send the whole batches of Pulsar's producers from this index on. Return their number."""
+        is_plain = self._parts.is_empty and not (self._cuts_erased or session.partly_acknowledged)
+        if not is_plain or self._unsent.messages:
+            return 0
+        encode_delivery = self._encoder.encode
+        max_bytes = self._client.max_message_bytes
+        frames = []
+        messages = size_bytes = 0
+        for index in range(start, len(deliveries)):
+            delivery = deliveries[index]
+            if type(delivery) is not WholeDelivery:
+                break
+            protocol, count, batch = foreign_batch_of(delivery.entry) or (0, 0, b"")
+            if protocol != _PULSAR or len(batch) > max_bytes:
+                break
+            frames.append(encode_delivery(delivery.ledger_id, delivery.entry_id, batch))
+            messages += count
+            size_bytes += len(batch)
+        if frames:
+            self._traffic.count_out(messages, size_bytes)
+            self._client.write(b"".join(frames))
+        return len(frames)
+
+    def _deliver_converted(self, session: ConsumerSession, delivery: Delivery) -> None:
+        is_renumbered = self._is_renumbered or (
+            self._cuts_erased and self._erased.renumbers(delivery, session.held)
+        )
+        batches = self._batches_of(delivery, is_renumbered)
+        if session.partly_acknowledged:
+            batches[0] = self._parts.without_acknowledged(delivery, batches[0])
+        if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
+            count = parse_header(parse_prefix(delivery.entry)[1]).count
+            charged = count - int.from_bytes(delivery.skip, "little").bit_count()
+            session.permits -= sum(map(self._permits_for, batches)) - charged
+        elif self._is_shared and type(delivery) is not WholeDelivery:
+            self._chunks.add(delivery, session.held)
+        is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
+        for outbound in batches:
+            entry_id, batch, _, pending = outbound
+            messages = self._permits_for(outbound)
+            self._traffic.count_out(messages, len(batch))
+            frame = encode(
+                "deliver",
+                len(batch),
+                consumer_id=self.id,
+                message_id=id_fields(delivery.ledger_id, entry_id, partition=self._partition),
+                redelivery_count=delivery.redelivery_count,
+                pending=words_of(pending) if pending else None,
+                consumer_epoch=self._epoch,
+            )
+            if is_split or self._unsent.messages:
+                self._unsent.add(Command(frame, batch, messages, needs_permit=is_split))
+            else:
+                self._client.write(frame)
+                self._client.write(batch)
 
     def _permits_for(self, outbound: Outbound) -> int:
         """Return how many permits come back. Java's client returns none for what a bitmap omits."""
@@ -470,6 +507,8 @@ class Consumer:
         self, positions: list[MessagePosition]
     ) -> tuple[list[MessagePosition], InvalidArgument | None]:
         """Return what the client may acknowledge, and an error if a position was left out."""
+        if self._parts.allows_all(positions):
+            return positions, None
         allowed = []
         refusal = None
         for position in positions:
@@ -542,6 +581,7 @@ class Consumer:
             return
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch
+            self._encoder = DeliveryEncoder(self.id, self._partition, self._epoch)
         unsent = self._unsent.clear()  # they are redelivered too
         if not session.redeliver_all(counted=self._is_shared):
             self._finish()

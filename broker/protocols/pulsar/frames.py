@@ -19,6 +19,8 @@ MAX_COMMAND_BYTES: Final = 1 << 20
 """This also bounds the number of message ids in a command."""
 
 _SIZES: Final = struct.Struct(">II")
+_SIZES_BYTES: Final = _SIZES.size
+_parse_command: Final = Command.FromString
 _FIELDS: Final = {field.name: field.number for field in Command.DESCRIPTOR.fields}
 _NAMES: Final = {number: name for name, number in _FIELDS.items() if name != "type"}
 
@@ -37,33 +39,33 @@ class FrameReader:
         self._missing_bytes -= len(data)
         if self._missing_bytes > 0:
             return
-        data, at = b"".join(self._parts), 0
-        view, needed = memoryview(data), _SIZES.size
-        while len(data) - at >= _SIZES.size:
+        data = b"".join(self._parts)
+        view = memoryview(data)
+        total = len(data)
+        at = 0
+        needed = _SIZES_BYTES
+        while (start := at + _SIZES_BYTES) <= total:
             size, command_bytes = _SIZES.unpack_from(data, at)
-            if size > self.max_frame_bytes or command_bytes > min(size - 4, MAX_COMMAND_BYTES):
+            middle = start + command_bytes
+            end = at + 4 + size
+            if size > self.max_frame_bytes or middle > end or command_bytes > MAX_COMMAND_BYTES:
                 raise InvalidFrame(
                     f"invalid frame of {size:,} bytes with a command of {command_bytes:,}: the"
                     f" limits are {self.max_frame_bytes:,} and {MAX_COMMAND_BYTES:,}"
                 )
-            middle, end = at + _SIZES.size + command_bytes, at + 4 + size
-            if end > len(data):
+            if end > total:
                 needed = end - at
                 break
-            yield *_parse(data[at + _SIZES.size : middle]), view[middle:end]
+            try:
+                command = _parse_command(data[start:middle])
+            except DecodeError as error:
+                raise InvalidFrame(f"invalid command: {error}") from error
+            if (name := _NAMES.get(command.type)) is None:
+                raise InvalidFrame(f"unsupported command of type {command.type}")
+            yield name, getattr(command, name), view[middle:end]
             at = end
-        self._parts = [data[at:]] if at < len(data) else []
-        self._missing_bytes = needed - (len(data) - at)
-
-
-def _parse(encoded: bytes) -> tuple[str, Any]:
-    try:
-        command = Command.FromString(encoded)
-    except DecodeError as error:
-        raise InvalidFrame(f"invalid command: {error}") from error
-    if (name := _NAMES.get(command.type)) is None:
-        raise InvalidFrame(f"unsupported command of type {command.type}")
-    return name, getattr(command, name)
+        self._parts = [data[at:]] if at < total else []
+        self._missing_bytes = needed - (total - at)
 
 
 def text(value: str | bytes) -> str:
@@ -80,14 +82,40 @@ def encode(name: str, batch_bytes: int = 0, **fields: Any) -> bytes:
     return _SIZES.pack(4 + len(command) + batch_bytes, len(command)) + command
 
 
-def encode_receipt(request: Send, ledger_id: int, entry_id: int) -> bytes:
-    """Encode the command `send_receipt`, faster than `encode`."""
-    command = Command()
-    command.type, receipt = _FIELDS["send_receipt"], command.send_receipt
-    receipt.producer_id = request.producer_id
-    receipt.sequence_id = request.sequence_id
-    receipt.highest_sequence_id = request.highest_sequence_id
-    message_id = receipt.message_id
-    message_id.ledger_id, message_id.entry_id = ledger_id, entry_id
-    encoded = command.SerializeToString()
-    return _SIZES.pack(4 + len(encoded), len(encoded)) + encoded
+class ReceiptEncoder:
+    """Encodes a producer's `send_receipt`. Changing one command is faster than making new ones."""
+
+    def __init__(self, producer_id: int) -> None:
+        self._command = Command(type=_FIELDS["send_receipt"])
+        self._receipt = self._command.send_receipt
+        self._receipt.producer_id = producer_id
+        self._message_id = self._receipt.message_id
+
+    def encode(self, request: Send, ledger_id: int, entry_id: int) -> bytes:
+        self._receipt.sequence_id = request.sequence_id
+        self._receipt.highest_sequence_id = request.highest_sequence_id
+        self._message_id.ledger_id = ledger_id
+        self._message_id.entry_id = entry_id
+        command = self._command.SerializeToString()
+        return _SIZES.pack(4 + len(command), len(command)) + command
+
+
+class DeliveryEncoder:
+    """Encodes a consumer's `deliver` for whole entries that were not delivered before."""
+
+    def __init__(self, consumer_id: int, partition: int, consumer_epoch: int | None) -> None:
+        self._command = Command(type=_FIELDS["deliver"])
+        deliver = self._command.deliver
+        deliver.consumer_id = consumer_id
+        deliver.redelivery_count = 0
+        if consumer_epoch is not None:
+            deliver.consumer_epoch = consumer_epoch
+        self._message_id = deliver.message_id
+        self._message_id.partition = partition
+
+    def encode(self, ledger_id: int, entry_id: int, batch: bytes) -> bytes:
+        self._message_id.ledger_id = ledger_id
+        self._message_id.entry_id = entry_id
+        command = self._command.SerializeToString()
+        size_bytes = len(command)
+        return b"".join((_SIZES.pack(4 + size_bytes + len(batch), size_bytes), command, batch))

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final
 
 from crc32c import crc32c
 
@@ -11,18 +13,21 @@ from magnetar.entry import (
     MAX_MESSAGES_A_BATCH,
     MAX_UNCOMPRESSED_BYTES,
     Codec,
+    EntryHeader,
     WireProtocol,
-    encode_foreign,
     pulsar,
 )
+from magnetar.entry.encode import wrap_foreign
 from magnetar.entry.pulsar_message_pb2 import Metadata
 from magnetar.errors import InvalidArgument, MessageTooLarge, NotSupported
 
 MIN_MESSAGE_BYTES: Final = 6
 """The size of an empty message in a batch."""
+_PULSAR: Final = int(WireProtocol.PULSAR)
 
 
-class Inbound(NamedTuple):
+@dataclass(slots=True)
+class Inbound:
     """A checked batch. `deliver_at_ms` is 0 unless it is due later."""
 
     batch: memoryview
@@ -31,6 +36,7 @@ class Inbound(NamedTuple):
     messages: int
     uncompressed_bytes: int
     deliver_at_ms: int
+    is_chunk: bool
 
     @property
     def sequence_ids(self) -> tuple[int, int]:
@@ -44,11 +50,16 @@ class Inbound(NamedTuple):
         """False for a chunk other than the last."""
         return self.metadata.chunk_index >= self.metadata.chunks - 1
 
-    def encode(self, producer_name: str, sequence_ids: tuple[int, int] | None) -> bytes:
-        """Return the batch to store. Raises InvalidFrame if it must be read, and is malformed."""
+    def encode(
+        self, producer_name: str, sequence_ids: tuple[int, int] | None
+    ) -> tuple[bytes, EntryHeader | None]:
+        """Return the arguments of `ProducerSession.publish`.
+
+        Raises InvalidFrame if the batch must be read, and is malformed.
+        """
         metadata = self.metadata
         if self.deliver_at_ms or metadata.replicate_to:  # the broker acts on these columns
-            return pulsar.to_columns(
+            columns = pulsar.to_columns(
                 metadata,
                 self.payload,
                 producer_name,
@@ -57,8 +68,9 @@ class Inbound(NamedTuple):
                 codec=Codec.ZSTD if metadata.compression else Codec.NONE,
                 deduplicated=self.messages == 1 and sequence_ids is not None,
             )
-        return encode_foreign(
-            WireProtocol.PULSAR,
+            return columns, None
+        return wrap_foreign(
+            _PULSAR,
             self.batch,
             producer_name,
             sequence_ids,
@@ -68,7 +80,7 @@ class Inbound(NamedTuple):
         )
 
 
-def check_batch(batch: memoryview, now_ms: int) -> Inbound:
+def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
     """Check what can be checked without decompressing.
 
     Raises InvalidFrame, ChecksumMismatch, InvalidArgument or NotSupported.
@@ -78,24 +90,27 @@ def check_batch(batch: memoryview, now_ms: int) -> Inbound:
         raise ChecksumMismatch("a batch was damaged in transit; send it again")
     if metadata.HasField("marker_type"):
         raise NotSupported("markers are not supported; send the message without")
-    is_readable = not pulsar.is_opaque(metadata)
-    compression, claimed_bytes = metadata.compression, metadata.uncompressed_bytes
-    size_bytes = claimed_bytes if compression and is_readable else len(payload)
+    # Reading a field of a protobuf message is slow, so each is read at most once.
+    is_chunk = metadata.chunks > 1
+    messages = metadata.messages
+    compression = metadata.compression
+    is_readable = (messages == 1 and not compression) or not pulsar.is_opaque(metadata)
+    size_bytes = metadata.uncompressed_bytes if compression and is_readable else len(payload)
     if size_bytes > MAX_UNCOMPRESSED_BYTES:
         raise MessageTooLarge(
             f"the batch has {size_bytes:,} bytes before compression; send at most"
             f" {MAX_UNCOMPRESSED_BYTES:,}"
         )
-    messages = metadata.messages
-    most = min(
-        max(max(size_bytes, claimed_bytes) // MIN_MESSAGE_BYTES, 1),
-        MAX_MESSAGES_A_BATCH,
-    )
-    if not 1 <= messages <= most:
-        raise InvalidArgument(
-            f"invalid batch: it claims {messages:,} messages, but can have 1 to {most:,}"
-        )
+    if messages != 1:
+        most = max(size_bytes, metadata.uncompressed_bytes) // MIN_MESSAGE_BYTES
+        most = min(max(most, 1), MAX_MESSAGES_A_BATCH)
+        if not 1 <= messages <= most:
+            raise InvalidArgument(
+                f"invalid batch: it claims {messages:,} messages, but can have 1 to {most:,}"
+            )
     if compression > 4:
         raise NotSupported(f"unknown compression {compression}; use LZ4, zlib, Zstandard or Snappy")
-    due_ms = metadata.deliver_at_ms if metadata.deliver_at_ms > now_ms else 0
-    return Inbound(batch, metadata, payload, pulsar.count_of(metadata), size_bytes, due_ms)
+    if (due_ms := metadata.deliver_at_ms) and due_ms <= wall_ms():
+        due_ms = 0
+    count = messages if is_readable else 1
+    return Inbound(batch, metadata, payload, count, size_bytes, due_ms, is_chunk)

@@ -18,7 +18,7 @@ from broker.api.requests import Access, AccessMode, ChecksumMismatch, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.errors import Code, error_fields
-from broker.protocols.pulsar.frames import encode_receipt, text
+from broker.protocols.pulsar.frames import ReceiptEncoder, text
 from broker.protocols.pulsar.inbound import Inbound, check_batch
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
@@ -26,6 +26,7 @@ from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.service.administration.requests import AuditEntry
 from broker.topic.memory.share import Account
+from broker.topic.publishing.arrivals import Arrivals
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import content_of
 from broker.topic.publishing.unordered_ids import Content, UnorderedIds
@@ -68,6 +69,7 @@ class Producers:
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self.client = client
         self.login = login
+        self.arrivals = Arrivals()
         self._all: dict[int, Producer] = {}
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
@@ -146,7 +148,10 @@ class Producer:
         self.id = producer_id
         self._producers = producers
         self._client = producers.client
+        self._arrivals = producers.arrivals
         self._session: ProducerSession | None = None
+        self._wall_ms = producers.client.broker.clock.wall_ms
+        self._receipts = ReceiptEncoder(producer_id)
         self._traffic = TenantUse()
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
@@ -285,6 +290,7 @@ class Producer:
                 request, batch = self._waiting.popleft()
                 self._producers.count_waiting(self._account, -len(batch) - SEND_OVERHEAD_BYTES)
                 self._publish(session, request, batch)
+                self._arrivals.publish()
         self._task = None
         self._finish_if_done()
 
@@ -297,8 +303,8 @@ class Producer:
     async def _compare(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
         """Restart the deduplication if this batch has a stored id but is another batch (P1)."""
         try:
-            checked = check_batch(batch, self._client.broker.clock.wall_ms())
-            sent = content_of(checked.encode(session.producer_name, None))
+            checked = check_batch(batch, self._wall_ms)
+            sent = content_of(checked.encode(session.producer_name, None)[0])
         except (InvalidArgument, NotSupported):
             return  # `_publish` refuses it
         last, delayed = checked.sequence_ids[1], bool(checked.deliver_at_ms)
@@ -322,20 +328,24 @@ class Producer:
         if session.barred:
             return
         try:
-            checked = check_batch(batch, self._client.broker.clock.wall_ms())
-            self._has_chunks |= checked.metadata.chunks > 1
+            checked = check_batch(batch, self._wall_ms)
+            self._has_chunks |= checked.is_chunk
             # Go's client names the transaction only in the command.
             transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
             source = session.source
             ids = None if source.automatic else self._ids_of(session, checked, transaction_id)
-            stored = checked.encode(source.name, ids)
-            session.publish(with_transaction(stored, transaction_id) if transaction_id else stored)
+            stored, header = checked.encode(source.name, ids)
+            if transaction_id:
+                stored, header = with_transaction(stored, transaction_id), None
         except (InvalidArgument, NotSupported) as error:
-            session.barred, self._refused = True, (request, error)
+            self._arrivals.publish()
+            if not session.barred:
+                session.barred, self._refused = True, (request, error)
             self._finish_if_done()
         else:
             self._published.append(request)
             self._traffic.count_in(checked.messages, len(batch))
+            self._arrivals.add(session, stored, header)
 
     def _ids_of(
         self, session: ProducerSession, checked: Inbound, transaction_id: int
@@ -344,6 +354,8 @@ class Producer:
         first, last = checked.sequence_ids
         if last > MAX_NUMBER:
             return None
+        if self._ids.is_repeated(last):
+            self._arrivals.publish()  # the original may be among them
         return self._ids.range_of(
             session.source_for(delayed=bool(checked.deliver_at_ms)),
             first,
@@ -363,7 +375,7 @@ class Producer:
                 self._refused = request, receipt.error
                 self._finish()
                 return
-            self._client.write(encode_receipt(request, *receipt_id(receipt)))
+            self._client.write(self._receipts.encode(request, *receipt_id(receipt)))
         self._finish_if_done()
 
     # --- ending

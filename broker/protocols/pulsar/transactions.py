@@ -43,11 +43,11 @@ class _WithTransaction(Protocol):
 
 def transaction_id_of(message: _WithTransaction) -> int:
     """Return the id of a command's or a batch's transaction, or 0. Raises InvalidArgument."""
-    if message.transaction_high and not message.transaction_low:
+    if not (low := message.transaction_low) and message.transaction_high:
         raise InvalidArgument(
             f"invalid transaction id ({message.transaction_high},0); begin a new transaction"
         )
-    return message.transaction_low
+    return low
 
 
 class Transactions:

@@ -15,6 +15,7 @@ from broker.protocols.rpc.credentials import AUTHORIZATION
 from broker.protocols.rpc.stream_codec import error_of
 from broker.protocols.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
 from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
+from broker.topic.publishing.arrivals import Arrivals
 from magnetar import request_id
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
@@ -54,7 +55,9 @@ class SubstreamContext:
         stream: Substream,
         authorization: str,
         unsent: UnsentDeliveries,
+        arrivals: Arrivals,
     ) -> None:
+        self.arrivals = arrivals
         self.unsent = unsent
         self._multiplexer = multiplexer
         self.substream = stream
@@ -89,6 +92,7 @@ class MultiplexCall:
         self._random = random
         self._multiplexer = Multiplexer()
         self._unsent = UnsentDeliveries()
+        self._arrivals = Arrivals()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._stopping = False
         self._unused: asyncio.Future[None] = self._multiplexer.create_future()
@@ -135,20 +139,25 @@ class MultiplexCall:
         await self._multiplexer.flushed()  # gRPC cannot end a call during a write
 
     async def _read(self, frames: AsyncIterator[bytes]) -> None:
-        multiplexer, first = self._multiplexer, True
+        is_first = True
         async for encoded in frames:
-            if not first and multiplexer.deliver_single(encoded):
-                continue
-            frame, payloads = decode_multiplex(encoded)
-            if first:
-                first = False
-                interval_ms = keep_alive_interval_ms(frame.keep_alive_ms)
-                multiplexer.next_frame().keep_alive_ms = interval_ms
-                self._start(repeat(self._clock, interval_ms, multiplexer.next_frame))
-            for opening in frame.open:
-                self._open(opening)
-            multiplexer.deliver(frame, payloads)
-            del frame, payloads
+            try:
+                if is_first or not self._multiplexer.deliver_single(encoded):
+                    self._deliver(encoded, is_first=is_first)
+            finally:
+                self._arrivals.publish()
+            is_first = False
+
+    def _deliver(self, encoded: bytes, *, is_first: bool) -> None:
+        multiplexer = self._multiplexer
+        frame, payloads = decode_multiplex(encoded)
+        if is_first:
+            interval_ms = keep_alive_interval_ms(frame.keep_alive_ms)
+            multiplexer.next_frame().keep_alive_ms = interval_ms
+            self._start(repeat(self._clock, interval_ms, multiplexer.next_frame))
+        for opening in frame.open:
+            self._open(opening)
+        multiplexer.deliver(frame, payloads)
 
     def _open(self, opening: pb.OpenStream) -> None:
         if opening.method not in self._handlers:
@@ -171,7 +180,12 @@ class MultiplexCall:
             stream.reduce_window()
         request = request_id.given_or_new(opening.request_id, self._random)
         context = SubstreamContext(
-            self._context, self._multiplexer, stream, opening.authorization, self._unsent
+            self._context,
+            self._multiplexer,
+            stream,
+            opening.authorization,
+            self._unsent,
+            self._arrivals,
         )
         task = self._start(self._serve(opening.method, request, context))
         task.add_done_callback(lambda _: stream.close())

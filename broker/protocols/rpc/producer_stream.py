@@ -11,6 +11,7 @@ from broker.api.connection import TenantUse
 from broker.api.request_limits import check_producer_properties
 from broker.api.requests import Principal, Receipt
 from broker.protocols.rpc.stream_codec import (
+    ReceiptsEncoder,
     access_of,
     error_of,
     layout_of,
@@ -20,6 +21,7 @@ from broker.protocols.rpc.stream_codec import (
 from broker.protocols.rpc.stream_writer import Context, StreamWriter
 from broker.protocols.rpc.waiting_frames import Reservations, WaitingFrames
 from broker.service.broker import Broker
+from broker.topic.publishing.arrivals import Arrivals
 from broker.topic.publishing.producer_session import ProducerSession
 from magnetar import request_id
 from magnetar.concurrency.waiters import Waiters
@@ -46,8 +48,10 @@ class ProducerStream:
         self._reservations = reservations
         self._broker = broker
         self._principal = principal
+        self._context = context
         self._writer = StreamWriter(context)
         self._receipts: list[Receipt] = []
+        self._encoder = ReceiptsEncoder()
         self._session: ProducerSession | None = None
         self._traffic = TenantUse()
         self._closing = self._waits = False
@@ -124,7 +128,9 @@ class ProducerStream:
     ) -> None:
         """Publish until the client closes the producer or the stream, or a frame is dropped."""
         if isinstance(frames, Substream):
-            frames.set_handler(partial(self._publish_at_once, session, waiting))
+            frames.set_handler(
+                partial(self._publish_at_once, session, self._context.arrivals, waiting)
+            )
             frames.keep = waiting.keep
             frames.wanted_window = waiting.window_bytes
         async for frame in frames:
@@ -163,14 +169,16 @@ class ProducerStream:
         session.end(error, keeps_access=True)
 
     def _publish_at_once(
-        self, session: ProducerSession, waiting: WaitingFrames, frame: bytes
+        self, session: ProducerSession, arrivals: Arrivals, waiting: WaitingFrames, frame: bytes
     ) -> bool:
-        """Publish the frame's batches and return True, unless the stream's task must wait first."""
+        """Collect the frame's batches and return True, unless the stream's task must wait first."""
         batches = decode_batches(frame)
         session.next_bytes = len(frame)
         if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
             return False
-        self._publish(session, batches)
+        for batch in batches:
+            self._traffic.bytes_in += len(batch)
+            arrivals.add(session, batch)
         if waiting.reserved is not None:
             waiting.use_reservation(len(frame))
         return True
@@ -205,7 +213,7 @@ class ProducerStream:
         if self._receipts:
             self._receipts += receipts
         elif substream := self._writer.writable_substream():
-            substream.put(receipts_frame(receipts))
+            substream.put(self._encoder.encode(receipts))
         else:
             self._receipts += receipts
             self._writer.put_later(self._frame)

@@ -177,6 +177,26 @@ def _joining_of(request: pb.OpenConsumer) -> Joining:
     return Joining.RECONNECTING if request.reconnecting or request.return_token else Joining.NEW
 
 
+class ReceiptsEncoder:
+    """Encodes the receipts of one stream. Changing one message is faster than making new ones."""
+
+    def __init__(self) -> None:
+        self._reply = pb.ProduceReply()
+        self._receipt = self._reply.receipts.add()
+
+    def encode(self, receipts: Sequence[Receipt]) -> bytes:
+        """Return what `receipts_frame` would."""
+        receipt = receipts[0]
+        if len(receipts) > 1 or receipt.error or receipt.parts or receipt.scheduled:
+            return receipts_frame(receipts)
+        encoded = self._receipt
+        encoded.first_sequence_id = receipt.first_sequence_id
+        encoded.count = receipt.count
+        encoded.ledger_id = receipt.ledger_id
+        encoded.entry_id = receipt.entry_id
+        return self._reply.SerializeToString()
+
+
 def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
     """Encode receipts as a ProduceReply."""
     reply = pb.ProduceReply()

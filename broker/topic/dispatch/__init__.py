@@ -12,6 +12,7 @@ may be sent now.
 - `plain_turn`: runs a turn for a subscription without key ordering.
 - `ordered_turn`: runs a turn for a subscription with key ordering.
 - `sender`: sends messages to a consumer, up to its capacity.
+- `whole_entries`: sends consecutive new entries to a consumer together.
 - `picker`: picks the consumer for the next message.
 - `shares`: divides an entry among consumers.
 - `chunk_router`: sends all chunks of a message to one consumer.

@@ -374,6 +374,11 @@ class ConsumerSession:
             return False
         return len({part.consumer for part in sent.parts}) > 1
 
+    @property
+    def has_divided(self) -> bool:
+        """False if `is_divided` is false for every entry."""
+        return self._subscription.dispatcher.in_flight.has_divided
+
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""
         self.negative(positions, counted=False)
@@ -436,12 +441,17 @@ class ConsumerSession:
         """Delete the subscription and its cursor. Raises ConsumerBusy if it has other consumers."""
         await self._subscription.unsubscribe(self)
 
-    def offer(self, delivery: Delivery) -> None:
-        """Add a delivery to the next frame."""
-        self._outgoing.append(delivery)
-        self._outgoing_bytes += len(delivery.entry)
+    def offer(self, deliveries: Sequence[Delivery], size_bytes: int) -> None:
+        """Add deliveries with this total size of entries to the next frame."""
+        self._outgoing += deliveries
+        self._outgoing_bytes += size_bytes
         if self._outgoing_bytes >= self._frame_bytes:
             self.flush()
+
+    def free_bytes(self, max_backlog_bytes: int) -> int:
+        """Return the bytes after which the next frame is full, or the stream's backlog is."""
+        free_bytes = min(self._frame_bytes, max_backlog_bytes - self.backlog_bytes())
+        return free_bytes - self._outgoing_bytes
 
     def flush(self) -> None:
         """Pass the collected deliveries to the stream."""

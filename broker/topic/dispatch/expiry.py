@@ -112,6 +112,11 @@ class Expiry:
             self._host.dead_letters if policies.dead_letter_expired and self._host.durable else None
         )
 
+    @property
+    def applies_to_all(self) -> bool:
+        """Whether `live` may remove messages that have no time to live of their own."""
+        return bool(self._ttl_ms or self._dead_lettering) or self.ttl_ms_at is not None
+
     def live(self, entry: StoredEntry, mask: int) -> int:
         """Filter the expired messages out of the bitmap `mask`, and return the new bitmap.
 

@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence, ValuesView
 from heapq import heapify, heappop, heappush
 
+from broker.api.requests import WHOLE_ENTRY, MessagePosition
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.chunk_positions import chunk_in
 from broker.topic.log.stored_entry import StoredEntry
@@ -78,6 +79,8 @@ class InFlightEntries:
         self.acknowledged = 0
         """How many messages have been acknowledged while they were in flight."""
         self.abort_epoch = 0
+        self.has_divided = False
+        """Whether an entry has ever had several parts."""
         self.sent_end = 0
         """The ordinal after the highest one that a client may have. `clear` keeps it."""
 
@@ -129,6 +132,7 @@ class InFlightEntries:
         sent = self.entries.get(key)
         if sent is not None:
             sent.parts.append(part)
+            self.has_divided = True
             return
         sent = self.entries[key] = InFlightEntry(entry.first_ordinal, entry.count, keys, [part])
         if keys is not None and (chunk := chunk_in(entry)) is not None:
@@ -140,6 +144,62 @@ class InFlightEntries:
         if len(self._late) > 2 * len(self.entries) + LATE_SPARE:
             self._late = list({late for late in self._late if late in self.entries})
             heapify(self._late)
+
+    def add_whole(self, entries: Sequence[StoredEntry], consumer: ConsumerSession) -> None:
+        """Like `add`, for the first delivery of consecutive entries without keys."""
+        if (entries[0].ledger_id, entries[0].entry_id) <= self._newest:
+            for entry in entries:
+                self.add(entry, full_mask(entry.count), None, consumer, 0, "")
+            return
+        tracked = self.entries
+        held = consumer.held
+        abort_epoch = self.abort_epoch
+        for entry in entries:
+            key = (entry.ledger_id, entry.entry_id)
+            held[key] = None
+            part = Part(consumer, (1 << entry.count) - 1, 0, "", abort_epoch)
+            tracked[key] = InFlightEntry(entry.first_ordinal, entry.count, None, [part])
+        self._newest = key
+        end = entries[-1].end_ordinal
+        self.sent_end = max(self.sent_end, end)
+        self.messages += end - entries[0].first_ordinal
+        consumer.unacknowledged += end - entries[0].first_ordinal
+
+    def settle_whole(
+        self, positions: Sequence[MessagePosition]
+    ) -> tuple[list[InFlightEntry], list[MessagePosition]]:
+        """Stop tracking the entries that one consumer has as a whole, and acknowledges as a whole.
+
+        Return these entries, and the other positions.
+        """
+        tracked = self.entries
+        settled = []
+        others = []
+        messages = 0
+        for position in positions:
+            key = (position.ledger_id, position.entry_id)
+            sent = tracked.get(key)
+            if sent is None or sent.keys is not None or position.append_time_ms:
+                others.append(position)
+                continue
+            part = sent.parts[0]
+            whole = (1 << sent.count) - 1
+            index = position.batch_index
+            mask = position.batch_mask or (whole if index == WHOLE_ENTRY else index == 0)
+            if not part.mask == mask == whole:
+                others.append(position)
+                continue
+            del tracked[key]
+            settled.append(sent)
+            messages += sent.count
+            consumer = part.consumer
+            consumer.unacknowledged -= sent.count
+            consumer.held.pop(key, None)
+            if consumer.parked:
+                self._on_capacity(consumer)
+        self.messages -= messages
+        self.acknowledged += messages
+        return settled, others
 
     def settle(self, key: Key, mask: int) -> int:
         """Stop tracking acknowledged messages, and return a bitmap of the removed messages."""
@@ -192,6 +252,7 @@ class InFlightEntries:
             if part.consumer is not source or not hit:
                 continue
             part.mask ^= hit
+            self.has_divided = True
             sent.parts.append(Part(target, hit, part.redelivered, part.reason, part.abort_epoch))
             source.unacknowledged -= hit.bit_count()
             target.unacknowledged += hit.bit_count()

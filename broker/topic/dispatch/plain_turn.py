@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.sender import Piece, Sender
+from broker.topic.dispatch.whole_entries import send_whole_entries
 from broker.topic.log.priority_reader import PriorityReader
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import full_mask
@@ -48,6 +49,8 @@ class PlainTurn:
         capacity = sender.fresh_capacity() if consumer is not None else 0
         if consumer is None or capacity <= 0:
             return False
+        if send_whole_entries(sender, consumer, capacity):
+            return True
         entry = sender.reader.next()
         if entry is None:
             return False

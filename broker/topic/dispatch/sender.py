@@ -153,6 +153,8 @@ class Sender:
         self._consumers = 0
         self.step = NO_BOUND
         """How many messages a consumer gets before it is the next one's turn."""
+        self.step_entries = NO_BOUND
+        """How many entries these messages may be in."""
         self.budget = 0
         self._served: dict[int, ConsumerSession] = {}
         self.last_capacity = 0
@@ -189,15 +191,16 @@ class Sender:
             self._consumer_bound = self._subscription_bound = NO_BOUND
         self.is_queue, self._consumers = self.host.is_queue, consumers
         if consumers < 2 or not self.mode.sharing:
-            self.step = NO_BOUND
+            self.step = self.step_entries = NO_BOUND
         elif self.is_queue:
-            self.step = 1
+            self.step = self.step_entries = 1
         else:
             now_s, sent = self._clock.monotonic_s(), self.in_flight
             undelivered = (
                 self.host.backlog_messages - sent.messages - self.waiting.messages[Wait.TIME]
             )
             self.step = self._pace.step(now_s, sent.acknowledged, undelivered, consumers)
+            self.step_entries = self._pace.step_entries
         self.budget = budget
         self.reading = False
 
@@ -248,6 +251,10 @@ class Sender:
         backlog_bytes = consumer.outgoing_bytes + consumer.backlog_bytes()
         return backlog_bytes < self.limits.consumer_backlog_bytes
 
+    def consumer_capacity(self, consumer: ConsumerSession) -> int:
+        """Return how many more unacknowledged messages the consumer may have."""
+        return self._consumer_bound - consumer.unacknowledged
+
     def at_consumer_bound(self, consumer: ConsumerSession) -> bool:
         """Return whether the consumer has reached its limit of unacknowledged messages."""
         return consumer.unacknowledged >= self._consumer_bound
@@ -285,6 +292,12 @@ class Sender:
         entries = len(self.in_flight.entries) + len(self.waiting.entries)
         limit = self.limits.in_flight_entries * (QUEUE_ENTRIES_FACTOR if self.is_queue else 1)
         return entries >= limit and not self._may_untrack
+
+    @property
+    def free_entries(self) -> int:
+        """How many more entries can be in flight before a limit applies to them."""
+        entries = len(self.in_flight.entries) + len(self.waiting.entries)
+        return self.limits.in_flight_entries - entries
 
     def at_look_ahead_bound(self) -> bool:
         """Return whether `look_ahead_messages` messages are queued behind blocked keys."""
@@ -516,8 +529,6 @@ class Sender:
     ) -> None:
         """Send these messages to the consumer, and update permits, tracking and metrics."""
         messages = mask.bit_count()
-        consumer.permits -= messages
-        consumer.delivered_messages += messages
         if self.tracked:
             self.in_flight.add(entry, mask, keys, consumer, redelivered, reason)
             if len(self.in_flight.entries) > self.limits.in_flight_entries and self._may_untrack:
@@ -537,17 +548,9 @@ class Sender:
             self.budget -= cutting_cost_bytes(entry, entry.count)
         size_bytes = len(body)
         self.budget -= size_bytes + ENTRY_COST_BYTES
-        self.traffic.count(messages, size_bytes)
-        meters = self.host.meters
-        meters.outgoing.count(messages, size_bytes)
-        if self.tracked:
-            self.last_delivered_ms = self._clock.wall_ms()
-            if not redelivered:
-                age_ms = self.last_delivered_ms - entry.append_time_ms
-                meters.end_to_end_seconds.observe(age_ms / 1000 if age_ms > 0 else 0.0)
+        self.count_sent(consumer, messages, size_bytes, first_sent=() if redelivered else (entry,))
         if self.throttle.queues and not self.throttle.spend(messages, size_bytes):
             self.budget = 0
-        self._served[consumer.consumer_id] = consumer
         delivery = Delivery(
             entry.ledger_id, entry.entry_id, body, skip, redelivered, self.host.epoch, picked
         )
@@ -561,7 +564,32 @@ class Sender:
                 suspects=found.to_bytes((found.bit_length() + 7) // 8, "little"),
                 last_chance=0 < self.host.max_deliveries <= redelivered + 1,
             )
-        consumer.offer(delivery)
+        consumer.offer((delivery,), size_bytes)
+
+    def count_sent(
+        self,
+        consumer: ConsumerSession,
+        messages: int,
+        size_bytes: int,
+        *,
+        first_sent: Sequence[StoredEntry],
+    ) -> None:
+        """Update permits and metrics. `first_sent` has the entries that are no redeliveries."""
+        consumer.permits -= messages
+        consumer.delivered_messages += messages
+        self._served[consumer.consumer_id] = consumer
+        self.traffic.count(messages, size_bytes)
+        meters = self.host.meters
+        meters.outgoing.count(messages, size_bytes)
+        if self.tracked:
+            now_ms = self.last_delivered_ms = self._clock.wall_ms()
+            if first_sent:
+                meters.end_to_end_seconds.observe_all(
+                    [
+                        (now_ms - time_ms) / 1000 if (time_ms := one.append_time_ms) < now_ms else 0
+                        for one in first_sent
+                    ]
+                )
 
     def _should_cut(self, consumer: ConsumerSession, entry: StoredEntry, mask: int) -> bool:
         """Return whether to send only the messages in `mask` rather than the whole entry."""

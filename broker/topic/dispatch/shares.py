@@ -14,6 +14,8 @@ from magnetar.entry import MAX_MESSAGES_A_BATCH
 PACE_WINDOW_S: Final = 0.25
 FAST_MESSAGES: Final = 100
 """Consumers that acknowledge this many messages each per window get whole entries."""
+MAX_STEP_ENTRIES: Final = 20
+"""The most entries that a consumer gets before it is the next one's turn, as in Pulsar."""
 BACKLOG_STEPS: Final = 8
 """A consumer gets its equal share of a backlog in at least this many steps."""
 
@@ -25,11 +27,13 @@ class Pace:
     entry in a moment, or if the backlog has enough entries for all.
     """
 
-    __slots__ = ("_acknowledged", "_previous", "_since_s")
+    __slots__ = ("_acknowledged", "_previous", "_since_s", "step_entries")
 
     def __init__(self) -> None:
         self._since_s = 0.0
         self._acknowledged = self._previous = 0
+        self.step_entries = 1
+        """The entries of the last `step`: about as many as a consumer finishes in a window."""
 
     def step(self, now_s: float, acknowledged: int, undelivered: int, consumers: int) -> int:
         """Return the step, at least 1. `acknowledged` is the subscription's running total."""
@@ -37,7 +41,9 @@ class Pace:
         if (elapsed_s := now_s - self._since_s) >= PACE_WINDOW_S:
             self._previous = recent = recent if elapsed_s < 2 * PACE_WINDOW_S else 0
             self._since_s, self._acknowledged = now_s, acknowledged
-        if (each := max(recent, self._previous) // consumers) >= FAST_MESSAGES:
+        each = max(recent, self._previous) // consumers
+        self.step_entries = min(max(each, 1), MAX_STEP_ENTRIES)
+        if each >= FAST_MESSAGES:
             return MAX_MESSAGES_A_BATCH
         return max(each, undelivered // (BACKLOG_STEPS * consumers), 1)
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.compacted_blocks import Earlier
 from broker.topic.log.compacted_entry import CompactedEntry
@@ -67,6 +69,11 @@ class CompactedLog:
         if run is not None and (ledger_id, entry_id) <= run.last_entry:
             return None
         return self._log.cached(ledger_id, entry_id)
+
+    def cached_from(self, ledger_id: int, entry_id: int) -> Iterator[StoredEntry]:
+        if self.cached(ledger_id, entry_id) is None:
+            return iter(())
+        return self._log.cached_from(ledger_id, entry_id)
 
     async def _from_first(self, earlier: Earlier) -> list[CompactedEntry]:
         if self._log.compacted_run is None:

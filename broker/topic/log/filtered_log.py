@@ -7,7 +7,7 @@ work (`TURN_STEPS`), even in the middle of a batch.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 
@@ -54,6 +54,7 @@ class FilteredLog:
     """A `LogReader` with an optional filter."""
 
     def __init__(self, reader: LogReader, host: FilterHost, wake: Callable[[], None]) -> None:
+        self._reader = reader
         self.source: LogReader | PriorityReader = reader
         self._host = host
         self._wake = wake
@@ -128,6 +129,16 @@ class FilteredLog:
             self._host.acknowledge_skipped(entry, unwanted)
             if unwanted != full_mask(entry.count):
                 return entry
+
+    def upcoming(self) -> Iterable[StoredEntry]:
+        """Like `LogReader.upcoming`, but empty if a filter or priorities choose the next entry."""
+        is_plain = self.filter is None and self._entry is None and self.source is self._reader
+        return self._reader.upcoming() if is_plain else ()
+
+    def skip(self, entries: Sequence[StoredEntry]) -> None:
+        """Advance past the first entries of `upcoming`. None of them may be compacted."""
+        self._reader.skip(entries)
+        self._end_ordinal = entries[-1].end_ordinal
 
     @property
     def wanted_tags(self) -> frozenset[str]:

@@ -13,6 +13,7 @@ from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 
 from broker.topic.log.memory_log import AnyLog
+from broker.topic.log.stored_entry import StoredEntry
 from magnetar.ids import LedgerId
 from metadata.topics import LedgerInfo
 
@@ -86,6 +87,24 @@ class LogIndex:
                 del self._samples[next(iter(self._samples))]
         if entry_id == samples.entries:
             samples.add(first_ordinal, end_ordinal, size_bytes)
+
+    def stored_all(
+        self, ledger_id: LedgerId, entries: Sequence[StoredEntry], size_bytes: int
+    ) -> None:
+        """Add consecutive entries of this total size, at once unless one of them is sampled."""
+        samples = self._samples.get(ledger_id)
+        if (
+            samples is not None
+            and entries[0].entry_id == samples.entries
+            and len(entries) <= -samples.entries % samples.stride
+        ):
+            samples.entries += len(entries)
+            samples.end_ordinal = self.end_ordinal = entries[-1].end_ordinal
+            samples.end_bytes += size_bytes
+            return
+        for entry in entries:
+            first = entry.first_ordinal
+            self.stored(ledger_id, entry.entry_id, first, first + entry.count, len(entry.body))
 
     def set_first_ordinal(self, ledger_id: LedgerId, first_ordinal: int) -> None:
         """Record the ordinal of a ledger's first message."""

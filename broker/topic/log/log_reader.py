@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import nullcontext, suppress
+from itertools import takewhile
 
 from broker.settings import BrokerLimits
 from broker.topic.log.compacted_log import ReadableLog
@@ -136,6 +137,26 @@ class LogReader:
             entry = cached
         self._ledger_id, self._entry_id = entry.ledger_id, entry.entry_id
         return entry
+
+    def upcoming(self) -> Iterator[StoredEntry]:
+        """Yield what calls of `next` would return from memory, without advancing."""
+        if self._buffer:
+            entries: Iterable[StoredEntry] = self._buffer
+            limit = self.limit
+        else:
+            entries = self.log.cached_from(self._ledger_id, self._entry_id + 1)
+            limit = min(self.limit, self.log.transactions.open_from)
+        if limit >= self.log.end_ordinal:
+            return iter(entries)
+        return takewhile(lambda entry: entry.first_ordinal < limit, entries)
+
+    def skip(self, entries: Sequence[StoredEntry]) -> None:
+        """Advance past the first entries of `upcoming`."""
+        if self._buffer:
+            for _ in entries:
+                self.next()
+        else:
+            self._ledger_id, self._entry_id = entries[-1].ledger_id, entries[-1].entry_id
 
     def _read_after(self, ledger_id: int, entry_id: int) -> None:
         after = Position(LedgerId(ledger_id), EntryId(entry_id))

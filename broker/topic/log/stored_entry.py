@@ -15,12 +15,14 @@ from magnetar.entry import (
     parse_prefix,
     pulsar,
 )
-from magnetar.entry.foreign import max_timestamp_ms
+from magnetar.entry.foreign import foreign_batch_of, max_timestamp_ms
 from magnetar.entry.prefix import batch_version
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 from magnetar.receiving.picked_view import PickedView
 from metadata.offloads import EntrySummary
+
+_PULSAR = int(WireProtocol.PULSAR)
 
 
 class StoredEntry:
@@ -28,7 +30,15 @@ class StoredEntry:
     instance.
     """
 
-    __slots__ = ("append_time_ms", "body", "count", "entry_id", "first_ordinal", "ledger_id")
+    __slots__ = (
+        "_is_plain",
+        "append_time_ms",
+        "body",
+        "count",
+        "entry_id",
+        "first_ordinal",
+        "ledger_id",
+    )
 
     is_compacted = False
     """Whether this is a `CompactedEntry`. Only such entries set the following fields."""
@@ -59,6 +69,28 @@ class StoredEntry:
         self.count = count
         self.append_time_ms = append_time_ms
         self.body = body
+        self._is_plain: bool | None = None
+
+    def is_plain(self) -> bool:
+        """Return whether all its messages are delivered as stored, and none expires by itself.
+
+        A chunk is not plain, and neither is an encrypted batch.
+        """
+        if (is_plain := self._is_plain) is None:
+            is_whole = type(self) is StoredEntry and not self.expires
+            is_plain = self._is_plain = is_whole and not (self.count == 1 and self._may_be_opaque())
+        return is_plain
+
+    def _may_be_opaque(self) -> bool:
+        if not self.is_extended:
+            return False
+        try:
+            if (foreign := foreign_batch_of(self.body)) is None:
+                return bool(parse_header(parse_prefix(self.body)[1]).flags & Flag.ENVELOPES)
+            protocol, _, batch = foreign
+            return protocol == _PULSAR and pulsar.is_opaque(pulsar.split(memoryview(batch))[0])
+        except InvalidFrame:
+            return True
 
     @property
     def position(self) -> Position:

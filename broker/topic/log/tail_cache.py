@@ -5,7 +5,7 @@ bookies.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.runtime.clock import yield_to_loop
@@ -32,14 +32,14 @@ class TailCache:
     def __len__(self) -> int:
         return len(self._entries)
 
-    def put(self, entry: StoredEntry) -> None:
-        """Add the entry, evicting the oldest ones if necessary."""
-        key = (entry.ledger_id, entry.entry_id)
-        if key in self._entries:
-            return
-        self._entries[key] = entry
-        self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
-        while self.size_bytes > self._limit_bytes and self._entries:
+    def put_all(self, entries: Iterable[StoredEntry]) -> None:
+        """Add the entries, evicting the oldest ones if necessary."""
+        cached = self._entries
+        for entry in entries:
+            if (key := (entry.ledger_id, entry.entry_id)) not in cached:
+                cached[key] = entry
+                self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
+        while self.size_bytes > self._limit_bytes and cached:
             self._evict_oldest()
 
     async def evict_before(self, time_ms: int) -> None:
@@ -68,3 +68,10 @@ class TailCache:
 
     def get(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
         return self._entries.get((ledger_id, entry_id))
+
+    def consecutive(self, ledger_id: int, entry_id: int) -> Iterator[StoredEntry]:
+        """Yield a ledger's entries from this id on, up to the first that is not cached."""
+        get = self._entries.get
+        while (entry := get((ledger_id, entry_id))) is not None:
+            yield entry
+            entry_id += 1

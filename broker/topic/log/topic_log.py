@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -28,6 +28,7 @@ from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
 from broker.topic.state.replication_state import Copied
 from broker.topic.state.transaction_state import TransactionState
+from ledger.chain import OnAppendedMany
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
 from ledger.offload.waiting import StoreUnavailable
@@ -62,16 +63,14 @@ from metadata.gaps import Gaps
 from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
+OnStoredMany = Callable[[list[StoredEntry], MagnetarError | None], None]
+"""Receives consecutive entries, and the error with which they have failed, if any."""
 
 NEAR_END_ENTRIES = 4
 """How many entries before the end of a ledger a binary search makes its first probe.
 
 Many searches look for a subscription's cursor, which is near the end if the consumers keep up.
 """
-
-
-_Appended = tuple[StoredEntry, OnStored, ScheduleMark | None, EntryHeader | None]
-"""An append that is not confirmed yet. Its entry has no position."""
 
 
 class TopicLog:
@@ -94,7 +93,13 @@ class TopicLog:
         self.epoch = log.owner.epoch
         self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
         """Differs for each load of the topic. The epoch alone goes back in a restore."""
-        self._pending: deque[_Appended] = deque()
+        self._pending: deque[StoredEntry] = deque()
+        """The entries that are not confirmed yet. They have no position."""
+        self._prioritized: dict[int, EntryHeader] = {}
+        """The headers of the pending entries that have priorities, by first ordinal."""
+        self._published: OnAppendedMany = self._on_published
+        self.on_published: OnStoredMany = lambda _entries, _error: None
+        """The callback of `append_published`."""
         self.next_ordinal = 0
         self.end_ordinal = 0
         self.append_time_ms = 0
@@ -204,7 +209,7 @@ class TopicLog:
         """Return the entries that are being written. They have no position yet."""
         return [
             StoredEntry(-1, -1, one.first_ordinal, one.count, one.append_time_ms, one.body)
-            for one, *_ in self._pending
+            for one in self._pending
         ]
 
     def resume(
@@ -235,7 +240,6 @@ class TopicLog:
         mark: ScheduleMark | None = None,
         copied: Copied | None = None,
         origin_time_ms: int = 0,
-        header: EntryHeader | None = None,
     ) -> None:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
@@ -247,54 +251,83 @@ class TopicLog:
         same messages in every cluster (G10).
 
         Append times never decrease, even if the clock goes back or a new owner's clock is behind.
-        Pass the batch's `header` if it is already parsed.
         """
         now_ms = self._clock.wall_ms()
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
-        if time_ms > self.append_time_ms:
-            self.append_time_ms = time_ms
-        time_ms, first = self.append_time_ms, self.next_ordinal
-        if header is None and batch[VERSION_AT] != FORMAT_VERSION:
-            header = parse_header(batch)
+        time_ms = self.append_time_ms = max(self.append_time_ms, time_ms)
+        self.managed.last_append_ms = max(time_ms, now_ms)
+        header = None if batch[VERSION_AT] == FORMAT_VERSION else parse_header(batch)
         self.offsets.appended(batch, time_ms, header)
-        if copied is None and mark is None:
+        if header is not None and header.flags & Flag.PRIORITIES:
+            self._prioritized[self.next_ordinal] = header
+        origin, number = copied or (None, -1)
+        prefix = encode_prefix(Prefix(self.epoch, time_ms, self.next_ordinal, number, origin, mark))
+
+        def appended(result: Position | LedgerError, _count: int) -> None:
+            entries, error = self._appended(result, 1, mark)
+            on_stored(error or entries[0])
+
+        first = self.next_ordinal
+        self._push([StoredEntry(-1, -1, first, count, time_ms, prefix + batch)], appended)
+
+    def append_published(self, batches: Sequence[Buffer], headers: Sequence[EntryHeader]) -> None:
+        """Append producers' batches. Those stored together share one call of `on_published`."""
+        time_ms = max(self.append_time_ms, self._clock.wall_ms())
+        self.append_time_ms = self.managed.last_append_ms = time_ms
+        first = self.next_ordinal
+        entries: list[StoredEntry] = []
+        for batch, header in zip(batches, headers, strict=True):
+            self.offsets.appended(batch, time_ms, header)
             body = encode_plain_prefix(self.epoch, time_ms, first) + batch
-        else:
-            origin, number = copied or (None, -1)
-            body = encode_prefix(Prefix(self.epoch, time_ms, first, number, origin, mark)) + batch
-        size_bytes = len(body)
-        self.next_ordinal = first + count
+            entries.append(StoredEntry(-1, -1, first, header.count, time_ms, body))
+            first += header.count
+            if header.flags & Flag.PRIORITIES:
+                self._prioritized[entries[-1].first_ordinal] = header
+        self._push(entries, self._published)
+
+    def _push(self, entries: list[StoredEntry], on_done: OnAppendedMany) -> None:
+        bodies = [entry.body for entry in entries]
+        self.next_ordinal = entries[-1].end_ordinal
+        self.appended_bytes += (size_bytes := sum(map(len, bodies)))
         self.pending_bytes += size_bytes
         if self.pending_bytes > self.writes.size_bytes + self.memory.writes.small_bytes:
             self.writes.set(self.pending_bytes)
-        self.appended_bytes += size_bytes
-        self.managed.last_append_ms = time_ms if time_ms > now_ms else now_ms
-        entry = StoredEntry(-1, -1, first, count, time_ms, body)
-        self._pending.append((entry, on_stored, mark, header))
-        self.managed.append(body, self._appended)
+        self._pending += entries
+        self.managed.append_all(bodies, on_done)
 
-    def _appended(self, result: Position | LedgerError) -> None:
-        entry, on_stored, mark, header = self._pending.popleft()
-        first, size_bytes = entry.first_ordinal, len(entry.body)
+    def _on_published(self, result: Position | LedgerError, count: int) -> None:
+        self.on_published(*self._appended(result, count, mark=None))
+
+    def _appended(
+        self, result: Position | LedgerError, count: int, mark: ScheduleMark | None
+    ) -> tuple[list[StoredEntry], LedgerError | None]:
+        """Give the oldest pending entries their outcome. Only a single one has a mark."""
+        take = self._pending.popleft
+        entries = [take() for _ in range(count)]
+        size_bytes = sum([len(entry.body) for entry in entries])
         self.pending_bytes -= size_bytes
         if self.pending_bytes < self.writes.size_bytes:
             self.writes.set(max(self.pending_bytes - self.memory.writes.small_bytes, 0))
         if isinstance(result, MagnetarError):
-            on_stored(result)
-            return
-        entry.ledger_id = ledger_id = result.ledger_id
-        entry.entry_id = entry_id = result.entry_id
-        assert first == self.end_ordinal, "receipts follow the order of the log"
-        self.end_ordinal = first + entry.count
-        self.index.stored(ledger_id, entry_id, first, self.end_ordinal, size_bytes)
+            return entries, result
+        ledger_id = result.ledger_id
+        for entry_id, entry in enumerate(entries, result.entry_id):
+            entry.ledger_id = ledger_id
+            entry.entry_id = entry_id
+        assert entries[0].first_ordinal == self.end_ordinal, "receipts follow the order of the log"
+        self.end_ordinal = entries[-1].end_ordinal
+        self.index.stored_all(ledger_id, entries, size_bytes)
         if mark is not None:
             self.fired = mark
-        if header is not None and header.flags & Flag.PRIORITIES:
-            self.priorities.stored(ledger_id, entry_id, parse_prefix(entry.body)[1], header)
-        self._cache.put(entry)
+        for entry in entries if self._prioritized else ():
+            if (header := self._prioritized.pop(entry.first_ordinal, None)) is not None:
+                batch = parse_prefix(entry.body)[1]
+                self.priorities.stored(ledger_id, entry.entry_id, batch, header)
+        self._cache.put_all(entries)
         if self.on_entry is not None:
-            self.on_entry(entry)
-        on_stored(entry)
+            for entry in entries:
+                self.on_entry(entry)
+        return entries, None
 
     def evict_from_cache(self) -> None:
         for info in self.managed.record.ledgers:
@@ -308,6 +341,13 @@ class TopicLog:
         if entry.first_ordinal < self.managed.record.compaction.erased_below:
             return None
         return self._checked(entry) if self.transactions.aborted else entry
+
+    def cached_from(self, ledger_id: int, entry_id: int) -> Iterator[StoredEntry]:
+        """Yield what `cached` returns for consecutive entries, up to the first that is missing."""
+        if self.cached(ledger_id, entry_id) is None:
+            return iter(())
+        entries = self._cache.consecutive(ledger_id, entry_id)
+        return map(self._checked, entries) if self.transactions.aborted else entries
 
     def _checked(self, entry: StoredEntry) -> StoredEntry:
         return AbortedEntry(entry) if entry.first_ordinal in self.transactions.aborted else entry

@@ -2,6 +2,8 @@
 
 - `publishing`: validates, deduplicates and appends batches.
 - `producer_session`: the broker's side of one producer.
+- `arrivals`: collects the batches that a connection has read at once.
+- `batch_checks`: verifies a batch, and finds the reasons to refuse its size or format.
 - `confirmations`: counts stored batches and sends receipts, once per turn of the event loop.
 - `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.

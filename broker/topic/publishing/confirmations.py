@@ -27,7 +27,10 @@ class Confirmations:
 
     def stored(self, messages: int, size_bytes: int, began_s: float) -> None:
         """Add a batch that was stored in the log or the schedule."""
-        self._stored.append((messages, size_bytes, began_s))
+        self.stored_all([(messages, size_bytes, began_s)])
+
+    def stored_all(self, batches: Sequence[Stored]) -> None:
+        self._stored += batches
         if not self._is_scheduled:
             self._schedule()
 

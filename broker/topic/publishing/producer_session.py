@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
 from broker.api.requests import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
@@ -13,16 +13,25 @@ from broker.topic.publishing.confirmations import Confirmations
 from broker.topic.publishing.unordered_ids import Content
 from broker.topic.state.deduplication import Source
 from broker.topic.state.producer_access import ProducerGrant
-from magnetar import request_id
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryHeader
-from magnetar.errors import AlreadyClosed, MagnetarError
+from magnetar.errors import AlreadyClosed, InvalidFrame, MagnetarError
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
+
+
+def logs_receipts() -> bool:
+    """Return whether `ProducerSession.settle` would log a receipt that has a request id."""
+    return _log.isEnabledFor(logging.DEBUG)
+
+
+class Throttle(Protocol):
+    @property
+    def on(self) -> bool: ...
 
 
 class PublishHost(Protocol):
@@ -32,9 +41,12 @@ class PublishHost(Protocol):
     confirmations: Confirmations
 
     @property
+    def throttle(self) -> Throttle: ...
+
+    @property
     def name(self) -> str: ...
 
-    def publish(self, session: ProducerSession, batch: Buffer) -> None: ...
+    def publish_all(self, arrivals: Sequence[Arrival]) -> dict[ProducerSession, InvalidFrame]: ...
 
     def producer_closed(
         self, session: ProducerSession, *, permanently: bool, expected: bool = False
@@ -72,6 +84,8 @@ class PublishHost(Protocol):
     def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None: ...
 
 
+Arrival = tuple["ProducerSession", Buffer, EntryHeader | None]
+"""A session, and the arguments of its `publish`."""
 Arrived = tuple[Receipt, Buffer, EntryHeader]
 """A validated batch whose write has not started."""
 
@@ -84,8 +98,6 @@ class ProducerSession:
         "_ended",
         "_flush_scheduled",
         "_held_up",
-        "_host",
-        "_outstanding",
         "_reply",
         "barred",
         "client",
@@ -113,6 +125,8 @@ class ProducerSession:
         "own_max_bytes",
         "producer_epoch",
         "protocol",
+        "publishing",
+        "receipts",
         "schema_version",
         "source",
         "stops_at_refusal",
@@ -128,7 +142,7 @@ class ProducerSession:
         ended: OnEnded,
         max_message_size_bytes: int,
     ) -> None:
-        self._host = host
+        self.publishing = host
         self.source = source
         self.grant = grant
         self._reply = reply
@@ -136,7 +150,8 @@ class ProducerSession:
         self.producer_epoch = source.epoch
         self.last_sequence_id = source.last_stored
         self.max_message_size_bytes = max_message_size_bytes
-        self._outstanding: deque[Receipt] = deque()
+        self.receipts: deque[Receipt] = deque()
+        """The unsent receipts, in the order of their batches. `settle` fills in each result."""
         self._flush_scheduled = False
         self.held: deque[Arrived] = deque()
         """Batches that wait so that the producer's sequence ids are stored in order.
@@ -202,7 +217,7 @@ class ProducerSession:
 
     def check_layout(self) -> None:
         """Refuse new batches from now on, if the topic's layout is not the producer's."""
-        mine, current = self.layout, self._host.layout
+        mine, current = self.layout, self.publishing.layout
         if mine is None or self.outdated:
             return
         # Epochs of different sites can be equal. In epoch 0, `grow` changes the size.
@@ -212,12 +227,12 @@ class ProducerSession:
 
     @property
     def stores_duplicates(self) -> bool:
-        return not self._host.policies.deduplication
+        return not self.publishing.policies.deduplication
 
     @property
     def topic(self) -> str:
         """The topic's full name."""
-        return self._host.name
+        return self.publishing.name
 
     @property
     def producer_name(self) -> str:
@@ -231,77 +246,79 @@ class ProducerSession:
     @property
     def outstanding(self) -> int:
         """The number of batches whose receipts have not been sent."""
-        return len(self._outstanding)
+        return len(self.receipts)
 
-    def publish(self, batch: Buffer) -> None:
+    def publish(self, batch: Buffer, header: EntryHeader | None = None) -> None:
         """Accept one batch. Its receipt is sent later.
 
         A closed session drops the batch. Raises InvalidFrame if the batch is malformed. The caller
-        must then end the stream.
+        must then end the stream. A handler that has encoded the batch with `wrap_foreign` passes
+        its `header`, so that it is not parsed and verified again.
         """
-        if not (self.closed or self.barred):
-            self._host.publish(self, batch)
+        if malformed := self.publishing.publish_all([(self, batch, header)]):
+            raise malformed[self]
 
     @property
     def congested(self) -> bool:
         """Whether the caller must await `ready()` before it reads the next batch."""
-        return self._host.holds(self)
+        return self.publishing.holds(self)
+
+    @property
+    def is_limited(self) -> bool:
+        """Whether the session is `congested`, or a publish rate applies to it."""
+        return self.publishing.holds(self) or self.publishing.throttle.on
 
     @property
     def pace(self) -> Pace:
-        return self._host.pace_of(self)
+        return self.publishing.pace_of(self)
 
     def source_for(self, *, delayed: bool) -> Source:
         """Return the state by which this producer's delayed or other batches are deduplicated."""
-        return self._host.source_of(self, delayed=delayed)
+        return self.publishing.source_of(self, delayed=delayed)
 
     @property
     def sources(self) -> tuple[Source, ...]:
         """This producer's state in the log, and in the schedule if it has delayed a batch."""
-        return self._host.sources_of(self)
+        return self.publishing.sources_of(self)
 
     @property
     def restored_below(self) -> int:
         """The id below which the topic's ledgers predate its last restore, or 0."""
-        return self._host.restored_below
+        return self.publishing.restored_below
 
     async def restart_unless_resent(
         self, sequence_id: int, is_resent: Callable[[Content], bool], *, delayed: bool
     ) -> bool:
         """See `Renumbering.restart_unless_resent`."""
-        return await self._host.restart_unless_resent(self, sequence_id, is_resent, delayed=delayed)
+        return await self.publishing.restart_unless_resent(
+            self, sequence_id, is_resent, delayed=delayed
+        )
 
     @property
     def policies(self) -> TopicPolicies:
-        return self._host.policies
+        return self.publishing.policies
 
     @property
     def rate_debt_s(self) -> float:
         """The time until the topic's publish rate has paid for the batches stored so far."""
-        return self._host.rate_debt_s()
+        return self.publishing.rate_debt_s()
 
     async def first_ordinal_of(self, receipt: Receipt) -> int:
         """Return where the original of a duplicate begins, or -1 if it was deleted."""
-        return await self._host.first_ordinal_of(receipt)
+        return await self.publishing.first_ordinal_of(receipt)
 
     def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None:
         """Return this producer epoch's open transaction in this topic."""
-        return self._host.transaction_of(producer)
+        return self.publishing.transaction_of(producer)
 
     async def ready(self) -> None:
         """Wait until the topic can take more batches.
 
         Raises AlreadyClosed if the session has ended.
         """
-        await self._host.until_released(self)
+        await self.publishing.until_released(self)
         if self.closed:
             raise AlreadyClosed("the producer's session ended")
-
-    def expect(self, receipt: Receipt, batch: Buffer) -> None:
-        """Reserve a batch's place in the order of receipts. `settle` fills in the result later."""
-        if _log.isEnabledFor(logging.DEBUG):
-            receipt.request_id = request_id.of_batch(batch)
-        self._outstanding.append(receipt)
 
     def settle(
         self,
@@ -324,20 +341,20 @@ class ProducerSession:
                 error or f"stored in entry {ledger_id}:{entry_id}",
                 extra={"request_id": receipt.request_id},
             )
-        if not self._flush_scheduled and self._outstanding[0] is receipt:
+        if not self._flush_scheduled and self.receipts[0] is receipt:
             self._flush_scheduled = True
-            self._host.confirmations.send_soon(self._send_receipts)
+            self.publishing.confirmations.send_soon(self._send_receipts)
 
     def flush(self) -> None:
         """Send the completed receipts in order, stopping at the first pending receipt."""
-        self._host.confirmations.count_now()
+        self.publishing.confirmations.count_now()
         self._send_receipts()
 
     def _send_receipts(self) -> None:
         self._flush_scheduled = False
         if self.closed:
             return
-        outstanding = self._outstanding
+        outstanding = self.receipts
         due: list[Receipt] = []
         while outstanding and outstanding[0].settled:
             due.append(outstanding.popleft())
@@ -360,7 +377,7 @@ class ProducerSession:
         if not self.closed:
             self.closed = True
             free_when_unused(self)
-            self._host.producer_closed(self, permanently=permanently)
+            self.publishing.producer_closed(self, permanently=permanently)
 
     def end(self, error: MagnetarError, *, keeps_access: bool = False) -> None:
         """End the session from the broker's side, after sending the completed receipts.
@@ -371,7 +388,7 @@ class ProducerSession:
             self.flush()
             self.closed = True
             free_when_unused(self)
-            self._host.producer_closed(
+            self.publishing.producer_closed(
                 self,
                 permanently=False,
                 expected=keeps_access or isinstance(error, CredentialsEnded),

@@ -1,25 +1,26 @@
 """Manages a topic's producers, and appends their batches to the log.
 
 A batch is validated, checked for duplicates and appended. It is acknowledged once an ack quorum of
-bookies has stored it.
+bookies has stored it. The batches that arrive in one turn of the event loop share a `_Group`, and
+those that are stored together are confirmed together.
 """
 
 from __future__ import annotations
 
+import asyncio
 import re
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import repeat
 from typing import Protocol
-
-from crc32c import crc32c
 
 from broker.api.requests import (
     SHARED_ACCESS,
     Access,
     AccessMode,
-    ChecksumMismatch,
     OnEnded,
     OnReceipts,
     Pace,
@@ -32,12 +33,18 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.share import Account
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone
+from broker.topic.publishing.batch_checks import refusal_of, verified_header
 from broker.topic.publishing.confirmations import Confirmations, Stored
 from broker.topic.publishing.delayed_intake import Intake, Verdict
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.message_policies import is_encrypted, unencrypted_error
 from broker.topic.publishing.producer_admission import ProducerAdmission
-from broker.topic.publishing.producer_session import Arrived, ProducerSession
+from broker.topic.publishing.producer_session import (
+    Arrival,
+    Arrived,
+    ProducerSession,
+    logs_receipts,
+)
 from broker.topic.publishing.publish_gate import PublishGate
 from broker.topic.publishing.renumbering import Renumbering
 from broker.topic.publishing.resends import settle_if_known
@@ -54,16 +61,15 @@ from broker.topic.state.state_records import StateRecord
 from broker.topic.traffic import TrafficCounter
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
+from magnetar import request_id
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header, transaction_of
-from magnetar.entry.header import max_payload_bytes
+from magnetar.entry import EntryHeader, Flag, Formats, transaction_of
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     InvalidFrame,
     LayoutChanged,
     MagnetarError,
-    MessageTooLarge,
     NotSupported,
     PartitionNotFound,
     ProducerBusy,
@@ -74,10 +80,9 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from metadata.layouts import Layout
-from metadata.levels import PRIORITIES, entry_formats
+from metadata.levels import entry_formats
 from tenants.policies import TopicPolicies
 
-_DEFAULT_MAX_BYTES = TopicPolicies().max_message_size_bytes
 _GENERATED_NAME = re.compile(r"~\d")
 """Matches the names that a topic generates. Those that protocol handlers choose are used again."""
 CLOSED_NAME_MS = 60_000
@@ -85,6 +90,24 @@ CLOSED_NAME_MS = 60_000
 
 NEVER_RESIZED = Layout(0)
 STORED_POLL_S = 0.002
+_RARE_FLAGS = Flag.DELIVER_AT | ~0xFFFF
+"""A batch with one of these flags may be refused for its format."""
+
+_Accepted = tuple[ProducerSession, Receipt, BatchInFlight, Buffer, EntryHeader]
+"""A batch that is appended next."""
+
+
+@dataclass(slots=True)
+class _Group:
+    """What a topic finds out once for all batches that arrive in one turn of the event loop."""
+
+    began_s: float
+    level: int
+    rare_flags: int
+    """The `_RARE_FLAGS` that matter in a batch which a handler has encoded."""
+    logs_receipts: bool
+    room_bytes: int
+    """How much more producers may send before the topic checks again whether they must wait."""
 
 
 @dataclass(slots=True)
@@ -148,8 +171,8 @@ class PublishingState(Protocol):
 
     def checkpoint(self, on_done: OnDone) -> None: ...
 
-    def entry_stored(self, size_bytes: int) -> None:
-        """Add a stored entry's size to the total that triggers the next checkpoint."""
+    def entries_stored(self, count: int, size_bytes: int) -> None:
+        """Add stored entries to the totals that trigger the next checkpoint."""
 
 
 class Publishing:
@@ -190,6 +213,10 @@ class Publishing:
         self._generated_names = 0
         self._held = Account(log.memory.writes, log.tenant, host.name)
         """Counts the batches that are held back until earlier writes finish."""
+        self._group: _Group | None = None
+        self._writing: deque[tuple[ProducerSession, Receipt, BatchInFlight, float]] = deque()
+        """The batches that the log has not confirmed, and when the write of each began."""
+        log.on_published = self._batches_stored
         self._waiters = Waiters()
         self._storage = StorageWatch(log, lambda: self.pending_bytes, self._hold_up)
         self.throttle = PublishThrottle(
@@ -225,6 +252,8 @@ class Publishing:
             return False
         writes = self._log.memory.writes
         is_low = writes.taken_bytes * TOPIC_SHARE <= writes.min_bytes
+        if is_low and not session.held and (self._group or self._begin_group()).room_bytes > 0:
+            return False
         return self._topic_holds(session) or not (is_low or self._has_memory_for(session))
 
     def _has_memory_for(self, session: ProducerSession) -> bool:
@@ -245,6 +274,7 @@ class Publishing:
         )
 
     def policies_changed(self) -> None:
+        self._group = None
         if self.throttle.follow(self._host.policies):
             for session in self.producers.values():
                 session.on_pace()
@@ -509,76 +539,71 @@ class Publishing:
                 idle_since_ms -= self._limits.automatic_source_idle_ms - CLOSED_NAME_MS
             self._state.sources.closed(session.source, idle_since_ms)
 
-    def publish(self, session: ProducerSession, batch: Buffer) -> None:
-        """Validate a session's batch, and then store it or reject it with an error receipt.
+    def publish_all(self, arrivals: Sequence[Arrival]) -> dict[ProducerSession, InvalidFrame]:
+        """Validate batches, and store each or reject it with an error receipt.
 
-        Raises InvalidFrame if the batch is malformed.
+        Return the sessions that have sent a malformed batch. Their later batches are dropped.
         """
+        malformed: dict[ProducerSession, InvalidFrame] = {}
+        if self._host.closing:
+            return malformed
+        group = self._group or self._begin_group()
+        policies = self._host.policies
+        is_unrestricted = not (
+            self.throttle.on or self._host.publish_gate.may_refuse or policies.encryption_required
+        )
+        accepted: list[_Accepted] = []
+        for session, batch, known_header in arrivals:
+            if session.closed or session.barred or session in malformed:
+                continue
+            session.has_turn = False
+            group.room_bytes -= (size_bytes := len(batch))
+            max_bytes = session.own_max_bytes or policies.max_message_size_bytes
+            try:
+                header = known_header or verified_header(batch, max_bytes)
+                receipt = Receipt(header.first_sequence_id, header.count)
+                session.receipts.append(receipt)
+                if group.logs_receipts:
+                    receipt.request_id = request_id.of_batch(batch)
+                if (
+                    is_unrestricted
+                    and size_bytes <= max_bytes >= header.uncompressed_bytes
+                    and not header.flags & (group.rare_flags if known_header else _RARE_FLAGS)
+                    and not (session.has_delayed or session.outdated)
+                    and not session.may_send_dead_letters
+                    and header.producer_name == (source := session.source).name
+                    and header.first_sequence_id > source.last_pushed
+                ):
+                    accepted.append((session, receipt, source.push_batch(header), batch, header))
+                    continue
+                self._append(accepted)
+                accepted = []
+                self._examine(session, (receipt, batch, header), max_bytes, group.level)
+            except InvalidFrame as error:
+                malformed[session] = error
+        self._append(accepted)
+        return malformed
+
+    def _examine(
+        self, session: ProducerSession, arrived: Arrived, max_bytes: int, level: int
+    ) -> None:
+        """Handle a batch that may have to wait, be a duplicate, or be refused."""
         if self._host.closing:
             return
         self.admission.forget_displaced()
-        session.has_turn = False
-        header = parse_header(batch)
-        receipt = Receipt(header.first_sequence_id, header.count)
-        session.expect(receipt, batch)
-        max_bytes = session.own_max_bytes or self._host.policies.max_message_size_bytes
-        if len(batch) > max_bytes:
-            self._refuse(
-                session,
-                receipt,
-                MessageTooLarge(
-                    f"the batch is too large: it has {len(batch)} bytes; this topic accepts"
-                    f" {max_bytes} (policy max_message_size_bytes)"
-                ),
-            )
+        receipt, batch, header = arrived
+        refusal = refusal_of(
+            session,
+            batch,
+            header,
+            max_bytes=max_bytes,
+            is_persistent=self._log.managed.persistent,
+            level=level,
+        )
+        if refusal is not None:
+            self._refuse(session, receipt, refusal)
             return
-        try:
-            check(batch, header)
-        except InvalidFrame:
-            if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
-                raise ChecksumMismatch("a batch was damaged in transit; send it again") from None
-            raise
-        if not session.limits_payloads:
-            max_bytes = max(max_bytes, _DEFAULT_MAX_BYTES)
-        if (
-            header.uncompressed_bytes > max_bytes
-            and (largest := max_payload_bytes(batch, header)) > max_bytes
-        ):
-            self._refuse(
-                session,
-                receipt,
-                MessageTooLarge(
-                    f"a message is too large: it has {largest} bytes before compression; this"
-                    f" topic accepts {max_bytes} (policy max_message_size_bytes)"
-                ),
-            )
-            return
-        if header.producer_name != session.source.name:
-            self._refuse(
-                session,
-                receipt,
-                InvalidArgument(
-                    f"wrong producer name: the batch names producer {header.producer_name!r}, but"
-                    f" the stream belongs to {session.producer_name!r}"
-                ),
-            )
-            return
-        if header.flags & Flag.DELIVER_AT:
-            if not self._log.managed.persistent:
-                self._refuse(
-                    session,
-                    receipt,
-                    NotSupported(
-                        f"{self.name} is not persistent, so it cannot delay messages; use a"
-                        " persistent topic, or send without deliver_at"
-                    ),
-                )
-                return
-            session.has_delayed = True
-        if header.flags > 0xFFFF and (problem := self._unsupported_format(batch, header)):
-            self._refuse(session, receipt, NotSupported(f"cannot store the batch: {problem}"))
-            return
-        arrived = receipt, batch, header
+        session.has_delayed |= header.delayed
         if self.throttle.on:
             if not session.is_strict:
                 self.throttle.submit(session, arrived)
@@ -589,17 +614,32 @@ class Publishing:
         else:
             self._take(session, arrived)
 
-    def _unsupported_format(self, batch: Buffer, header: EntryHeader) -> str:
-        if header.flags & Flag.TRANSACTION and header.delayed:
-            return "a transaction cannot have delayed messages; send them without it"
-        if formats_needed(batch, header) & ~entry_formats(level := self._level()) or (
-            header.flags & Flag.PRIORITIES and level < PRIORITIES
-        ):
-            return (
-                "a broker runs a release that cannot read its format; wait until ten minutes after"
-                " all brokers were upgraded"
-            )
-        return ""
+    def _append(self, accepted: list[_Accepted]) -> None:
+        if not accepted:
+            return
+        self.admission.forget_displaced()
+        sessions, receipts, in_flight, batches, headers = zip(*accepted, strict=True)
+        began_s = (self._group or self._begin_group()).began_s
+        self._writing.extend(zip(sessions, receipts, in_flight, repeat(began_s)))
+        self._log.append_published(batches, headers)
+
+    def _begin_group(self) -> _Group:
+        level = self._level()
+        is_limited = self.throttle.on or self._host.publish_gate.may_refuse or self.congested
+        self._group = _Group(
+            began_s=self._clock.monotonic_s(),
+            level=level,
+            rare_flags=0 if entry_formats(level) == Formats.ALL else _RARE_FLAGS,
+            logs_receipts=logs_receipts(),
+            room_bytes=0 if is_limited else self._limits.pending_publish_bytes - self.pending_bytes,
+        )
+        asyncio.get_running_loop().call_soon(self._end_group)
+        return self._group
+
+    def _end_group(self) -> None:
+        self._group = None
+        if self.pending_bytes and not self._host.closed:
+            self._storage.appended()
 
     def _admit_throttled(self, session: ProducerSession, arrived: Arrived) -> None:
         if not (session.barred or self._host.closing):
@@ -678,10 +718,7 @@ class Publishing:
         in_flight = source.push_batch(header)
         if header.flags & Flag.TRANSACTION:
             in_flight.transaction_id = transaction_of(batch, header)
-        began_s = self._clock.monotonic_s()
-        stored = partial(self._batch_stored, session, receipt, in_flight, began_s)
-        self._log.append(batch, header.count, stored, header=header)
-        self._storage.appended()
+        self._append([(session, receipt, in_flight, batch, header)])
 
     def _joins_transaction(self, session: ProducerSession, arrived: Arrived) -> bool:
         """Note the batch that is appended next, unless its transaction is not open (X2)."""
@@ -754,40 +791,41 @@ class Publishing:
         session.barred |= session.stops_at_refusal
         session.settle(receipt, error=error)
 
-    def _batch_stored(
-        self,
-        session: ProducerSession,
-        receipt: Receipt,
-        in_flight: BatchInFlight,
-        began_s: float,
-        result: StoredEntry | MagnetarError,
-    ) -> None:
-        if isinstance(result, MagnetarError):
-            self._host.fail(result)
+    def _batches_stored(self, entries: list[StoredEntry], error: MagnetarError | None) -> None:
+        take = self._writing.popleft
+        written = [take() for _ in entries]
+        if error is not None:
+            self._host.fail(error)
+        if error is not None or self._host.closed:
             return
-        if self._host.closed:
-            return
-        source: Source = session.source
-        self._state.sources.stored(source, in_flight, result.ledger_id, result.entry_id)
-        size_bytes = len(result.body)
-        self.confirmations.stored(result.count, size_bytes, began_s)
-        receipt.first_ordinal = result.first_ordinal
-        session.settle(receipt, result.ledger_id, result.entry_id)
-        for waiting in in_flight.waiting:
-            waiting(result.position)
-        self._state.entry_stored(size_bytes)
+        remember = self._state.sources.stored
+        stored: list[Stored] = []
+        awaited = []
+        total_bytes = 0
+        for entry, (session, receipt, in_flight, began_s) in zip(entries, written, strict=True):
+            remember(session.source, in_flight, entry.ledger_id, entry.entry_id)
+            total_bytes += (size_bytes := len(entry.body))
+            stored.append((entry.count, size_bytes, began_s))
+            receipt.first_ordinal = entry.first_ordinal
+            session.settle(receipt, entry.ledger_id, entry.entry_id)
+            if in_flight.waiting:
+                awaited.append((in_flight, entry.position))
+        self.confirmations.stored_all(stored)
+        # From here on, a checkpoint may be written. It covers all these entries, so it must have
+        # the sequence ids of all.
+        for in_flight, position in awaited:
+            for waiting in in_flight.waiting:
+                waiting(position)
+        self._state.entries_stored(len(entries), total_bytes)
         self._host.messages_stored()
 
     def _count_and_release(self, stored: Sequence[Stored]) -> None:
         """Count batches stored in the log or the schedule, and wake producers that may continue."""
         meters, now_s = self._host.meters, self._clock.monotonic_s()
-        messages = size_bytes = 0
-        sizes, durations_s = [], []
-        for count, size, began_s in stored:
-            messages += count
-            size_bytes += size
-            sizes.append(size)
-            durations_s.append(now_s - began_s)
+        counts, sizes, times_s = zip(*stored, strict=True)
+        messages = sum(counts)
+        size_bytes = sum(sizes)
+        durations_s = [now_s - began_s for began_s in times_s]
         self._counters.published_batches += len(stored)
         self._counters.published_messages += messages
         self._counters.published_bytes += size_bytes
@@ -837,6 +875,10 @@ class Publishing:
         self.release_waiters()
         for producer in list(self.producers.values()):
             producer.end(error)
+
+    def limits_changed(self) -> None:
+        self._group = None
+        self.release_waiters()
 
     def release_waiters(self) -> None:
         """Wake every task that is waiting for writes or capacity, so that it checks again."""

@@ -87,7 +87,7 @@ class QuotaHost(Protocol):
     def durable_subscriptions(self) -> Iterable[Subscription]: ...
 
     def release_producers(self) -> None:
-        """Resume the producers that the backlog quota has blocked."""
+        """Make the producers check again whether the backlog quota blocks them."""
 
 
 class BacklogQuota:
@@ -265,7 +265,7 @@ class BacklogQuota:
                 _log.warning("%s", self._problem_text())
             else:
                 _log.info("%s: the backlog is within its quota again", self._host.name)
-        if held and not self._held:
+        if held != self._held:
             self._host.release_producers()
         if self._host.policies.expiry_suspended:
             return

@@ -88,6 +88,11 @@ class OrdinalBitmap:
         for chunk, bits in _pieces(first, mask):
             chunks[chunk] = chunks.get(chunk, 0) | bits
 
+    def add_chunks(self, chunks: Iterable[tuple[int, int]]) -> None:
+        """Add the message offsets given as (chunk number, bitmap) pairs."""
+        for chunk, bits in chunks:
+            self.chunks[chunk] = self.chunks.get(chunk, 0) | bits
+
     def take(self, first: int, count: int) -> int:
         """Remove the message offsets `first` to `first + count - 1` from the set.
 

@@ -206,9 +206,12 @@ class Source:
 
     def push_batch(self, header: EntryHeader) -> BatchInFlight:
         """Record that this batch is being written, with its sequence ids if they count."""
-        if not header.flags & Flag.NO_DEDUPLICATION:
-            return self.push(header.first_sequence_id, header.last_sequence_id, header.count)
-        self.in_flight.append(pending := BatchInFlight(-1, -1))
+        if header.flags & Flag.NO_DEDUPLICATION:
+            pending = BatchInFlight(-1, -1)
+        else:
+            self.last_pushed = last = header.last_sequence_id
+            pending = BatchInFlight(header.first_sequence_id, last, header.count)
+        self.in_flight.append(pending)
         return pending
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:

@@ -4,12 +4,28 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Sequence
+from functools import lru_cache
 
 from magnetar.errors import CorruptRecord
 
 FORMAT_VERSION = 1
 COMPRESS_FROM_BYTES = 48
 MAX_BITMAP_BYTES = 1 << 16
+
+
+def _write_varint(out: bytearray, value: int) -> None:
+    if value < 0:
+        raise ValueError(f"cannot write a negative number to a state record: {value}")
+    while value > 0x7F:
+        out.append(value & 0x7F | 0x80)
+        value >>= 7
+    out.append(value)
+
+
+@lru_cache(4_096)  # ledger ids are long, and a record repeats them
+def _varint(value: int) -> bytes:
+    _write_varint(out := bytearray(), value)
+    return bytes(out)
 
 
 class Writer:
@@ -21,24 +37,11 @@ class Writer:
         self.out = bytearray((FORMAT_VERSION, kind))
 
     def number(self, value: int) -> None:
-        if value < 0:
-            raise ValueError(f"cannot write a negative number to a state record: {value}")
-        while value > 0x7F:
-            self.out.append(value & 0x7F | 0x80)
-            value >>= 7
-        self.out.append(value)
+        _write_varint(self.out, value)
 
     def numbers(self, values: Sequence[int]) -> None:
         """Write each value as `number` does, with one call for all."""
-        if (lowest := min(values, default=0)) < 0:
-            raise ValueError(f"cannot write a negative number to a state record: {lowest}")
-        out = self.out
-        for value in values:
-            rest = value
-            while rest > 0x7F:
-                out.append(rest & 0x7F | 0x80)
-                rest >>= 7
-            out.append(rest)
+        self.out += b"".join(map(_varint, values))
 
     def blob(self, value: bytes) -> None:
         self.number(len(value))
@@ -50,10 +53,12 @@ class Writer:
     def values(self, *values: int | str | bytes) -> Writer:
         """Write numbers, texts and blobs, and return this writer."""
         for value in values:
-            if isinstance(value, int):
-                self.number(value)
-            else:
+            if not isinstance(value, int):
                 self.blob(value.encode() if isinstance(value, str) else value)
+            elif 0 <= value <= 0x7F:
+                self.out.append(value)
+            else:
+                _write_varint(self.out, value)
         return self
 
     def ranges(self, ranges: Sequence[tuple[int, int]]) -> Writer:

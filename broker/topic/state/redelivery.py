@@ -97,6 +97,17 @@ class RedeliveryCounts:
             or first_ordinal < self.pending_below
         )
 
+    @property
+    def has_any(self) -> bool:
+        """Whether any entry is contained in this table, or is partly acknowledged."""
+        return bool(
+            self._histories
+            or self.pending
+            or self.pending_below
+            or self.encrypted.left
+            or self.suspects
+        )
+
     def pending_in(self, first_ordinal: int) -> int:
         """Return a bitmap of an entry's pending messages, or -1 for all."""
         return -1 if first_ordinal < self.pending_below else self.pending.get(first_ordinal, 0)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from enum import IntEnum, unique
 from itertools import chain
+from operator import attrgetter
 
 from broker.api.requests import SubscriptionKind
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
@@ -218,6 +219,10 @@ class StoredBatch:
     transaction_id: int = 0
 
 
+_COUNT = attrgetter("count")
+_TRANSACTION_ID = attrgetter("transaction_id")
+
+
 @dataclass(frozen=True, slots=True)
 class SourceProgress:
     """The stored deduplication state of one producer name.
@@ -238,7 +243,11 @@ class SourceProgress:
     @property
     def has_details(self) -> bool:
         """Whether the record has values that release 0.2.0 cannot read."""
-        return bool(self.partitions) or any(batch.count for batch in self.batches)
+        return bool(self.partitions) or any(map(_COUNT, self.batches))
+
+    @property
+    def has_transactions(self) -> bool:
+        return any(map(_TRANSACTION_ID, self.batches))
 
     def without_details(self) -> SourceProgress:
         return replace(
@@ -453,7 +462,7 @@ def _write(record: _Record) -> Writer:
             out = _write_number(_Kind.EPOCH_PASSED, record.name, record.layout_epoch)
         case ForwardPlanned():
             out = _write_planned(record)
-        case SourcesAdvanced() if any(x.transaction_id for y in record.sources for x in y.batches):
+        case SourcesAdvanced() if any(source.has_transactions for source in record.sources):
             out = _write_transactional_sources(record.sources)
         case SourcesAdvanced():
             out = _write_sources(_Kind.SOURCES_ADVANCED, _Kind.SOURCES_WITH_DETAILS, record.sources)

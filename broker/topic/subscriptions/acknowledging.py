@@ -143,6 +143,8 @@ class Acknowledging:
         self.last_acknowledged_ms = self._clock.wall_ms()
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
         invalid: InvalidArgument | None = None
+        if len(individual) > 1:
+            individual = self._acknowledge_whole(individual)
         requested = [(self._acknowledge_one, position) for position in individual]
         if cumulative is not None:
             requested.append((self._acknowledge_through, cumulative))
@@ -234,6 +236,31 @@ class Acknowledging:
         if not self._host.reads_compacted:
             return None
         return await CompactedLog(self._log).compacted_entry(position)
+
+    def _acknowledge_whole(self, positions: Sequence[MessagePosition]) -> list[MessagePosition]:
+        """Acknowledge the whole entries in flight together, and return the other positions."""
+        host = self._host
+        settled, others = host.dispatcher.in_flight.settle_whole(positions)
+        if not settled:
+            return others
+        self._dirty = True
+        ranges = []
+        first = end = settled[0].first_ordinal
+        for sent in settled:
+            if sent.first_ordinal != end:
+                ranges.append((first, end))
+                first = sent.first_ordinal
+            end = sent.first_ordinal + sent.count
+        ranges.append((first, end))
+        acknowledged = OrdinalBitmap()
+        for first, end in ranges:
+            acknowledged.add_range(first, end)
+        host.cursor.add_chunks(acknowledged.chunks.items())
+        self._delta.add_chunks(acknowledged.chunks.items())
+        if host.counts.has_any:
+            for sent in settled:
+                host.counts.forget(sent.first_ordinal)
+        return others
 
     def _acknowledge_one(self, first: int, count: int, position: MessagePosition) -> None:
         host, mask = self._host, position.mask_of(count)

@@ -41,25 +41,25 @@ async def test_a_producer_opens_only_when_the_names_last_batch_is_stored() -> No
         node = await made.broker()
         first = await Publisher.open(node, "p")
         log = (await node.topic()).log.managed
-        append, held = log.append, []
+        append_all, held = log.append_all, []
 
-        def hold(body: bytes, on_done: Callable[[Position | LedgerError], None]) -> None:
-            append(body, lambda result: held.append((on_done, result)))
+        def hold(bodies, on_done) -> None:
+            append_all(bodies, lambda *outcome: held.append((on_done, outcome)))
 
-        log.append = hold  # type: ignore[method-assign]
+        log.append_all = hold  # type: ignore[method-assign]
         first.session.publish(first.batch(b"1"))
         first.session.publish(first.batch(b"2"))
         await eventually(lambda: len(held) == 2)
 
         opening = asyncio.create_task(Publisher.open(node, "p"))
         await settle()
-        on_done, result = held[0]
-        on_done(result)
+        on_done, outcome = held[0]
+        on_done(*outcome)
         await settle()
         assert not opening.done()
 
-        on_done, result = held[1]
-        on_done(result)
+        on_done, outcome = held[1]
+        on_done(*outcome)
         assert (await opening).session.last_sequence_id == 1
 
 

@@ -115,7 +115,7 @@ def _batch(random: Random) -> None:
         batch, check_header(batch), ProduceRules(has_append_times=bool(time_ms)), time_ms or 0
     )
     try:
-        stored = checked.encode("p", None)
+        stored = checked.encode("p", None)[0]
         check(stored)
         EntryView(stored).verify_messages()
         for one in (stored, convert(stored, 0), convert(stored, 1)):

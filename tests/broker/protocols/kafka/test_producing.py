@@ -254,7 +254,7 @@ async def test_a_small_batch_costs_the_port_few_calls(raw):
     calls = await calls_per_message([send])
 
     assert await raw.values("t")
-    assert 20 < total(calls, "broker/protocols/kafka/") < 49
+    assert 20 < total(calls, "broker/protocols/kafka/") < 35
 
 
 @pytest.mark.parametrize(

@@ -79,7 +79,7 @@ def test_a_consumer_gets_and_acknowledges_exactly_its_part_of_an_entry(seed, may
     for one in batches_of(
         delivery, form=form, may_split=may_split, max_bytes=random.choice((50, 1 << 20))
     ):
-        view = EntryView(check_batch(memoryview(one.batch), 0).encode("p", None))
+        view = EntryView(check_batch(memoryview(one.batch), lambda: 0).encode("p", None)[0])
         own = one.pending or (1 << view.count) - 1
         received += [fields(view, index) for index in range(view.count) if own >> index & 1]
         left = words_of(~own & ((1 << view.count) - 1))
@@ -108,7 +108,8 @@ def test_an_encrypted_batch_survives_a_site_of_an_older_release():
 
     [one] = batches_of(Delivery(1, 2, entry, b"", 0, 0), may_split=False, max_bytes=1 << 20)
 
-    assert check_batch(memoryview(one.batch), 0)[1:3] == (metadata, payload)
+    checked = check_batch(memoryview(one.batch), lambda: 0)
+    assert (checked.metadata, checked.payload) == (metadata, payload)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

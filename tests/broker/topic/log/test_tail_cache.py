@@ -11,7 +11,7 @@ from broker.topic.log.tail_cache import ENTRY_OVERHEAD_BYTES, EVICTED_PER_TURN, 
 async def test_other_work_runs_while_many_old_entries_are_evicted() -> None:
     cache, sizes = TailCache(1 << 30), []
     for number in range(1_000):
-        cache.put(StoredEntry(1, number, number, 1, number, b"x"))
+        cache.put_all([StoredEntry(1, number, number, 1, number, b"x")])
     asyncio.get_running_loop().call_soon(lambda: sizes.append(len(cache)))
 
     await cache.evict_before(990)

@@ -47,7 +47,7 @@ async def test_copies_of_compressed_messages_are_compressed():
 
 
 async def test_a_stored_message_above_every_limit_waits_alone(monkeypatch):
-    monkeypatch.setattr("broker.topic.publishing.publishing.max_payload_bytes", lambda *_: 0)
+    monkeypatch.setattr("broker.topic.publishing.batch_checks.max_payload_bytes", lambda *_: 0)
     async with world() as made:
         node = await made.broker()
         stored = await published(await Publisher.open(node, "p"), compressed(25 << 20, 1))

@@ -1,0 +1,92 @@
+"""Finds the reasons for which a topic cannot store a batch, whatever its sequence ids."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from crc32c import crc32c
+
+from broker.api.requests import ChecksumMismatch
+from broker.topic.publishing.producer_session import ProducerSession
+from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header
+from magnetar.entry.header import check_single, max_payload_bytes
+from magnetar.errors import (
+    InvalidArgument,
+    InvalidFrame,
+    MagnetarError,
+    MessageTooLarge,
+    NotSupported,
+)
+from magnetar.runtime.network import Buffer
+from metadata.levels import PRIORITIES, entry_formats
+from tenants.policies import TopicPolicies
+
+_DEFAULT_MAX_BYTES: Final = TopicPolicies().max_message_size_bytes
+
+
+def verified_header(batch: Buffer, max_bytes: int) -> EntryHeader:
+    """Return a batch's header, and verify the batch unless `refusal_of` finds it too large.
+
+    Raises ChecksumMismatch if it is damaged, and InvalidFrame if it is malformed.
+    """
+    if (header := check_single(batch)) is not None:
+        return header
+    header = parse_header(batch)
+    if len(batch) > max_bytes:
+        return header
+    try:
+        return check(batch, header)
+    except InvalidFrame:
+        if crc32c(memoryview(batch)[4:]) != int.from_bytes(batch[:4], "little"):
+            raise ChecksumMismatch("a batch was damaged in transit; send it again") from None
+        raise
+
+
+def refusal_of(
+    session: ProducerSession,
+    batch: Buffer,
+    header: EntryHeader,
+    *,
+    max_bytes: int,
+    is_persistent: bool,
+    level: int,
+) -> MagnetarError | None:
+    """Return why a verified batch is refused, or None. `level` is the cluster's format level."""
+    if len(batch) > max_bytes:
+        return MessageTooLarge(
+            f"the batch is too large: it has {len(batch)} bytes; this topic accepts {max_bytes}"
+            " (policy max_message_size_bytes)"
+        )
+    if not session.limits_payloads:
+        max_bytes = max(max_bytes, _DEFAULT_MAX_BYTES)
+    if (
+        header.uncompressed_bytes > max_bytes
+        and (largest := max_payload_bytes(batch, header)) > max_bytes
+    ):
+        return MessageTooLarge(
+            f"a message is too large: it has {largest} bytes before compression; this topic"
+            f" accepts {max_bytes} (policy max_message_size_bytes)"
+        )
+    if header.producer_name != session.source.name:
+        return InvalidArgument(
+            f"wrong producer name: the batch names producer {header.producer_name!r}, but the"
+            f" stream belongs to {session.producer_name!r}"
+        )
+    if header.delayed and not is_persistent:
+        return NotSupported(
+            f"{session.topic} is not persistent, so it cannot delay messages; use a persistent"
+            " topic, or send without deliver_at"
+        )
+    if header.delayed and header.flags & Flag.TRANSACTION:
+        return NotSupported(
+            "cannot store the batch: a transaction cannot have delayed messages; send them"
+            " without it"
+        )
+    if formats_needed(batch, header) & ~entry_formats(level) or (
+        header.flags & Flag.PRIORITIES and level < PRIORITIES
+    ):
+        return NotSupported(
+            "cannot store the batch: a broker runs a release that cannot read its format; wait"
+            " until ten minutes after all brokers were upgraded"
+        )
+    return None

@@ -1,0 +1,96 @@
+"""Batches that arrive together have the outcomes that they would have one by one."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.api.requests import ChecksumMismatch, InitialPosition
+from broker.settings import BrokerLimits
+from broker.topic.publishing.arrivals import MAX_BYTES, Arrivals
+from magnetar.errors import MessageTooLarge
+from tenants.policies import TopicPolicies
+from tests.broker.world import TOPIC, Publisher, Subscriber, world
+from tests.support.waiting import eventually
+
+NON_PERSISTENT = TOPIC.replace("persistent", "non-persistent")
+
+
+@pytest.mark.parametrize("topic", [TOPIC, NON_PERSISTENT])
+async def test_a_refused_a_repeated_and_a_damaged_batch_affect_only_their_producers(topic):
+    async with world() as made:
+        node = await made.broker(policies=TopicPolicies(max_message_size_bytes=2_000))
+        subscriber = await Subscriber.open(node, topic=topic)
+        good, large, damaged = [await Publisher.open(node, name, topic=topic) for name in "abc"]
+        first = good.batch(b"a0")
+        arrivals = Arrivals()
+
+        for publisher, batch in [
+            (good, first),
+            (large, large.batch(bytes(3_000))),
+            (damaged, damaged.batch(b"c0")),
+            (good, first),
+            (damaged, damaged.batch(b"c1")[:-1] + b"?"),
+            (large, large.batch(b"b1")),
+            (damaged, damaged.batch(b"c2")),
+            (good, good.batch(b"a1")),
+        ]:
+            arrivals.add(publisher.session, batch)
+        arrivals.publish()
+        await eventually(lambda: len(good.receipts) == 3)
+
+        assert await subscriber.receive(4) == [b"a0", b"c0", b"b1", b"a1"]
+        assert [receipt.entry_id for receipt in good.receipts] == [0, 0, 3]
+        assert [type(receipt.error) for receipt in large.receipts] == [MessageTooLarge, type(None)]
+        assert [type(error) for error in damaged.ended] == [ChecksumMismatch]
+        assert not good.ended and not large.ended
+
+
+async def test_each_topic_gets_its_batches_as_one_add():
+    async with world() as made:
+        node = await made.broker()
+        publishers = [await Publisher.open(node, topic=f"{TOPIC}{at % 2}") for at in range(10)]
+        for publisher in publishers[:2]:
+            await publisher.publish(b"opens the ledger")
+        made.ground.bookies.adds.clear()
+        arrivals = Arrivals()
+
+        for publisher in publishers:
+            arrivals.add(publisher.session, publisher.batch(b"m"))
+        arrivals.publish()
+        await eventually(lambda: all(publisher.receipts for publisher in publishers[2:]))
+
+        assert [add.count for name, add in made.ground.bookies.adds if name == "k1"] == [5, 5]
+
+
+async def test_collected_batches_are_published_before_they_grow_large():
+    async with world() as made:
+        publisher = await Publisher.open(await made.broker())
+        arrivals = Arrivals()
+
+        for _ in range(3):
+            arrivals.add(publisher.session, publisher.batch(bytes(MAX_BYTES // 2)))
+
+        assert publisher.session.outstanding == 2
+
+
+async def test_a_checkpoint_that_a_group_triggers_has_the_sequence_ids_of_all_its_batches():
+    limits = BrokerLimits(checkpoint_entries=10)
+    async with world() as made:
+        node = await made.broker(limits=limits)
+        publishers = [await Publisher.open(node, f"p{number}") for number in range(15)]
+        batches = [publisher.batch(b"m") for publisher in publishers]
+        arrivals = Arrivals()
+        for publisher, batch in zip(publishers, batches, strict=True):
+            arrivals.add(publisher.session, batch)
+        arrivals.publish()
+        state = (await node.topic()).state
+        await eventually(lambda: state.checkpoint_position.entry_id == 14)
+        await made.kill(node)
+
+        node = await made.broker("b2", limits=limits)
+        again = [await Publisher.open(node, f"p{number}") for number in range(15)]
+        await again[0].publish(b"last")
+
+        assert [publisher.session.last_sequence_id for publisher in again] == [0] * 15
+        subscriber = await Subscriber.open(node, initial_position=InitialPosition.EARLIEST)
+        assert await subscriber.receive(16) == [b"m"] * 15 + [b"last"]
