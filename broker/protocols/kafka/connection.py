@@ -139,14 +139,16 @@ class KafkaConnection(asyncio.Protocol):
 
     def _produce_at_once(self, data: bytes) -> bool:
         """Handle data that is one small Produce request, unless it needs the task."""
-        size = len(data) - SIZE.size
-        is_produce = data.startswith(PRODUCE_KEY, SIZE.size) and SIZE.unpack_from(data)[0] == size
-        if not (is_produce and size <= self._small_bytes and self._may_continue()):
+        if len(data) - SIZE.size > self._small_bytes:
+            return False
+        frame = bytes(data[SIZE.size :])
+        is_produce = frame.startswith(PRODUCE_KEY) and SIZE.unpack_from(data)[0] == len(frame)
+        if not (is_produce and self._may_continue()):
             return False
         if not self._login.is_in_use or self._login.expects_bare_token or self._task.cancelling():
             return False
         try:
-            header, request = parse_request(data[SIZE.size :])
+            header, request = parse_request(frame)
         except FAILURES:
             return False
         if header.client_id != self._client.header.client_id:
