@@ -1,0 +1,95 @@
+"""A small Produce request that is handled as it is read keeps its order, checks and limits."""
+
+from __future__ import annotations
+
+import pytest
+
+from broker.protocols.kafka.connection import KafkaConnection
+from broker.protocols.kafka.errors import Code
+from broker.protocols.kafka.produce import Producers
+from tests.broker.protocols.kafka.raw import RawClient, connected
+from tests.sim.kafka import wire
+from tests.sim.kafka.wire import batch
+
+
+def numbered(sequence: int, producer_id: int = 9) -> bytes:
+    value = b"%d/%d" % (producer_id, sequence)
+    return batch(value, producer_id=producer_id, producer_epoch=0, base_sequence=sequence)
+
+
+class Pipeline:
+    """Gives a connection's handler one request per read, which a socket does not guarantee."""
+
+    raw: RawClient
+    connection: KafkaConnection
+
+    def __init__(self) -> None:
+        self.at_once = 0
+
+    async def produce(self, *contents: bytes) -> list[tuple[int, int]]:
+        """Pass all requests before any is stored. Return the error and the offset of each."""
+        requests = [wire.produce("t", content) for content in contents]
+        header = wire.header_for(requests[0])
+        for request in requests:
+            self.connection.data_received(wire.request_frame(header, request))
+        responses = [wire.parse_response(header, await self.raw.frame()) for _ in requests]
+        results = [response.topics[0].partitions[0] for response in responses]
+        return [(result.error, result.base_offset) for result in results]
+
+
+@pytest.fixture
+async def pipeline(node, raw, monkeypatch):
+    """A connection whose producer 9 has stored its sequence number 0 in `t`."""
+    made = Pipeline()
+    connection_made, produce_at_once = KafkaConnection.connection_made, Producers.produce_at_once
+
+    def remember(connection, transport):
+        made.connection = connection
+        connection_made(connection, transport)
+
+    def count(producers, request):
+        pending = produce_at_once(producers, request)
+        made.at_once += pending is not None
+        return pending
+
+    monkeypatch.setattr(KafkaConnection, "connection_made", remember)
+    monkeypatch.setattr(Producers, "produce_at_once", count)
+    async with connected(node.kafka_address) as made.raw:
+        assert not (await made.raw.produce("t", numbered(0))).error
+        yield made
+
+
+async def test_batches_that_are_resent_in_flight_get_their_first_offsets(pipeline, raw):
+    results = await pipeline.produce(*[numbered(sequence) for sequence in (1, 2, 1, 2, 0, 3)])
+
+    assert results == [(0, offset) for offset in (1, 2, 1, 2, 0, 3)]
+    assert pipeline.at_once == 6
+    assert await raw.values("t") == {0: b"9/0", 1: b"9/1", 2: b"9/2", 3: b"9/3"}
+
+
+async def test_a_damaged_batch_is_answered_in_turn_and_no_later_one_overtakes_it(pipeline):
+    damaged = numbered(2)[:-2] + b"?\0"
+
+    results = await pipeline.produce(numbered(1), damaged, numbered(3), numbered(2), numbered(3))
+
+    refusals = [(Code.CORRUPT_MESSAGE, -1), (Code.OUT_OF_ORDER_SEQUENCE_NUMBER, -1)]
+    assert results == [(0, 1), *refusals, (0, 2), (0, 3)]
+    assert pipeline.at_once == 5
+
+
+async def test_a_request_does_not_overtake_one_that_must_open_its_producer(pipeline, raw):
+    results = await pipeline.produce(numbered(1), numbered(0, producer_id=8), numbered(2))
+
+    assert results == [(0, 1), (0, 2), (0, 3)]
+    assert pipeline.at_once == 1
+    assert await raw.values("t", 1) == {1: b"9/1", 2: b"8/0", 3: b"9/2"}
+
+
+async def test_requests_beyond_the_limit_of_a_connection_wait_and_are_answered(pipeline, node):
+    limit = node.broker.settings.kafka.max_requests
+    sequences = range(1, limit + 4)
+
+    results = await pipeline.produce(*map(numbered, sequences))
+
+    assert results == [(0, sequence) for sequence in sequences]
+    assert pipeline.at_once == limit
