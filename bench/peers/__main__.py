@@ -47,12 +47,26 @@ Measure = Callable[[System, Workload, float], Measured]
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench.peers", description=__doc__)
+    systems = [*SERVERS, *RELEASED_CLIENTS]
     parser.add_argument(
-        "--systems", nargs="+", choices=[*SERVERS, *RELEASED_CLIENTS], default=[*SERVERS]
+        "--systems",
+        nargs="+",
+        choices=systems,
+        default=[*SERVERS],
+        metavar="SYSTEM",
+        help="any of %(choices)s. `pulsar` is Pulsar's server and `pulsar-client` is Magnetar,"
+        " both with Pulsar's Java client (default: all but last-release*)",
     )
-    parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=[*WORKLOADS])
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=3, help="length of one measurement")
+    parser.add_argument(
+        "--workloads",
+        nargs="+",
+        choices=WORKLOADS,
+        default=[*WORKLOADS],
+        metavar="WORKLOAD",
+        help="any of %(choices)s (default: all)",
+    )
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each (default: 5)")
+    parser.add_argument("--seconds", type=float, default=3, help="length of a run (default: 3)")
     parser.add_argument("--cold", action="store_true", help="skip the warm-up of the JVMs")
     parser.add_argument("--revision", help="a commit that the systems last-release* run instead")
     parser.add_argument("--name", default="peers", help="name of the file in bench/results")
