@@ -8,7 +8,7 @@ from typing import Final
 
 from broker.api.requests import WholeDelivery
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.sender import Sender
+from broker.topic.dispatch.sender import NO_BOUND, Sender
 from broker.topic.log.filtered_log import ENTRY_COST_BYTES
 from broker.topic.log.stored_entry import StoredEntry
 from magnetar.entry import Formats
@@ -62,6 +62,9 @@ def _fitting(
     max_entries = sender.step_entries
     if sender.tracked:
         max_entries = min(max_entries, sender.free_entries)
+        if sender.step_entries != NO_BOUND:  # a new consumer may be much slower than the others
+            finished = consumer.delivered_messages - consumer.unacknowledged
+            max_entries = min(max_entries, max(finished, 1))
     free_messages = min(
         capacity, sender.consumer_capacity(consumer), consumer.permits, sender.step, MAX_MESSAGES
     )

@@ -99,3 +99,9 @@ async def test_new_consumers_take_turns_by_entry_and_fast_ones_by_several(monkey
         first, second = ([one.entry_id for one in c.deliveries] for c in consumers)
         assert first == [*range(0, 100, 2), *range(100, 100 + MAX_STEP_ENTRIES)]
         assert second == [*range(1, 100, 2), 100 + MAX_STEP_ENTRIES]
+
+        new = await Subscriber.open(node, shared=True)
+        await publish_all(
+            publisher, [publisher.batch(b"m") for _ in range(2 * MAX_STEP_ENTRIES + 1)]
+        )
+        assert len(new.deliveries) == 1
