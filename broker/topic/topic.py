@@ -467,7 +467,7 @@ class Topic:
         self.quota.peer_advanced()
 
     def release_producers(self) -> None:
-        """Wake the blocked producers, so that they check whether they may publish again."""
+        """Make all producers check again whether they may publish, and wake the blocked ones."""
         self.publishing.limits_changed()
         self.replication.receiver.wake()
 

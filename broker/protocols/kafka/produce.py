@@ -160,7 +160,7 @@ class Producers:
         if not is_plain or not broker.memory.writes.is_low():
             return None
         pending = Pending(ProduceResponse())
-        ready = []
+        ready: dict[Producer, tuple[Batch, ProduceRules]] = {}
         for batch in self._batches(request, pending):
             producer = self.open.get(batch.key)
             if producer is None or batch.header.attributes & (COMPRESSION | TRANSACTIONAL):
@@ -169,9 +169,11 @@ class Producers:
             rules = produce_rules(session.policies)
             if rules.compression or session.closed or session.is_limited:
                 return None
-            ready.append((batch, producer, rules))
+            if producer in ready:  # its first batch may make the second one wait
+                return None
+            ready[producer] = batch, rules
         now_ms = broker.clock.wall_ms()
-        for batch, producer, rules in ready:
+        for producer, (batch, rules) in ready.items():
             producer.is_idle = False
             try:
                 checked = check_records(batch.content, batch.header, rules, now_ms)

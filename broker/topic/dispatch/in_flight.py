@@ -185,8 +185,8 @@ class InFlightEntries:
             part = sent.parts[0]
             whole = (1 << sent.count) - 1
             index = position.batch_index
-            mask = position.batch_mask or (whole if index == WHOLE_ENTRY else index == 0)
-            if not part.mask == mask == whole:
+            mask = position.batch_mask or (whole if index == WHOLE_ENTRY else int(index == 0))
+            if mask != whole or part.mask != whole:
                 others.append(position)
                 continue
             del tracked[key]

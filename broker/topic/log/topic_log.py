@@ -97,7 +97,8 @@ class TopicLog:
         """The entries that are not confirmed yet. They have no position."""
         self._prioritized: dict[int, EntryHeader] = {}
         """The headers of the pending entries that have priorities, by first ordinal."""
-        self._published: OnAppendedMany = self._on_published
+        self._shared_callback: OnAppendedMany = self._report_published
+        """Bound once, because the log joins consecutive appends that have the same callback."""
         self.on_published: OnStoredMany = lambda _entries, _error: None
         """The callback of `append_published`."""
         self.next_ordinal = 0
@@ -283,7 +284,7 @@ class TopicLog:
             first += header.count
             if header.flags & Flag.PRIORITIES:
                 self._prioritized[entries[-1].first_ordinal] = header
-        self._push(entries, self._published)
+        self._push(entries, self._shared_callback)
 
     def _push(self, entries: list[StoredEntry], on_done: OnAppendedMany) -> None:
         bodies = [entry.body for entry in entries]
@@ -295,7 +296,7 @@ class TopicLog:
         self._pending += entries
         self.managed.append_all(bodies, on_done)
 
-    def _on_published(self, result: Position | LedgerError, count: int) -> None:
+    def _report_published(self, result: Position | LedgerError, count: int) -> None:
         self.on_published(*self._appended(result, count, mark=None))
 
     def _appended(
@@ -319,10 +320,11 @@ class TopicLog:
         self.index.stored_all(ledger_id, entries, size_bytes)
         if mark is not None:
             self.fired = mark
-        for entry in entries if self._prioritized else ():
-            if (header := self._prioritized.pop(entry.first_ordinal, None)) is not None:
-                batch = parse_prefix(entry.body)[1]
-                self.priorities.stored(ledger_id, entry.entry_id, batch, header)
+        if self._prioritized:
+            for entry in entries:
+                if (header := self._prioritized.pop(entry.first_ordinal, None)) is not None:
+                    batch = parse_prefix(entry.body)[1]
+                    self.priorities.stored(ledger_id, entry.entry_id, batch, header)
         self._cache.put_all(entries)
         if self.on_entry is not None:
             for entry in entries:

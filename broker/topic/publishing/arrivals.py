@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 from broker.topic.publishing.producer_session import Arrival, ProducerSession, PublishHost
 from magnetar.entry import EntryHeader
+from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Buffer
+
+_log = logging.getLogger(__name__)
 
 MAX_BYTES: Final = 128 << 10
 """Collected batches do not make a topic congested yet, so this bounds what it takes too much."""
@@ -39,5 +43,12 @@ class Arrivals:
         self._by_topic = {}
         self._size_bytes = 0
         for publishing, arrivals in by_topic.items():
-            for session, error in publishing.publish_all(arrivals).items():
-                session.end(error)
+            try:
+                malformed = publishing.publish_all(arrivals)
+            except Exception:
+                _log.exception("%s: cannot handle the batches of a connection", publishing.name)
+                for session, _batch, _header in arrivals:
+                    session.end(ConnectionFailed("internal error in the broker; send again"))
+            else:
+                for session, error in malformed.items():
+                    session.end(error)

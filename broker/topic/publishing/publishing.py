@@ -1,7 +1,7 @@
 """Manages a topic's producers, and appends their batches to the log.
 
 A batch is validated, checked for duplicates and appended. It is acknowledged once an ack quorum of
-bookies has stored it. The batches that arrive in one turn of the event loop share a `_Group`, and
+bookies has stored it. The batches that arrive in one turn of the event loop share a `_Turn`, and
 those that are stored together are confirmed together.
 """
 
@@ -98,7 +98,7 @@ _Accepted = tuple[ProducerSession, Receipt, BatchInFlight, Buffer, EntryHeader]
 
 
 @dataclass(slots=True)
-class _Group:
+class _Turn:
     """What a topic finds out once for all batches that arrive in one turn of the event loop."""
 
     began_s: float
@@ -213,7 +213,7 @@ class Publishing:
         self._generated_names = 0
         self._held = Account(log.memory.writes, log.tenant, host.name)
         """Counts the batches that are held back until earlier writes finish."""
-        self._group: _Group | None = None
+        self._turn: _Turn | None = None
         self._writing: deque[tuple[ProducerSession, Receipt, BatchInFlight, float]] = deque()
         """The batches that the log has not confirmed, and when the write of each began."""
         log.on_published = self._batches_stored
@@ -252,7 +252,7 @@ class Publishing:
             return False
         writes = self._log.memory.writes
         is_low = writes.taken_bytes * TOPIC_SHARE <= writes.min_bytes
-        if is_low and not session.held and (self._group or self._begin_group()).room_bytes > 0:
+        if is_low and not session.held and (self._turn or self._begin_turn()).room_bytes > 0:
             return False
         return self._topic_holds(session) or not (is_low or self._has_memory_for(session))
 
@@ -274,7 +274,7 @@ class Publishing:
         )
 
     def policies_changed(self) -> None:
-        self._group = None
+        self._turn = None
         if self.throttle.follow(self._host.policies):
             for session in self.producers.values():
                 session.on_pace()
@@ -547,7 +547,7 @@ class Publishing:
         malformed: dict[ProducerSession, InvalidFrame] = {}
         if self._host.closing:
             return malformed
-        group = self._group or self._begin_group()
+        turn = self._turn or self._begin_turn()
         policies = self._host.policies
         is_unrestricted = not (
             self.throttle.on or self._host.publish_gate.may_refuse or policies.encryption_required
@@ -557,18 +557,19 @@ class Publishing:
             if session.closed or session.barred or session in malformed:
                 continue
             session.has_turn = False
-            group.room_bytes -= (size_bytes := len(batch))
+            turn.room_bytes -= (size_bytes := len(batch))
             max_bytes = session.own_max_bytes or policies.max_message_size_bytes
             try:
                 header = known_header or verified_header(batch, max_bytes)
                 receipt = Receipt(header.first_sequence_id, header.count)
                 session.receipts.append(receipt)
-                if group.logs_receipts:
+                if turn.logs_receipts:
                     receipt.request_id = request_id.of_batch(batch)
                 if (
                     is_unrestricted
-                    and size_bytes <= max_bytes >= header.uncompressed_bytes
-                    and not header.flags & (group.rare_flags if known_header else _RARE_FLAGS)
+                    and size_bytes <= max_bytes
+                    and header.uncompressed_bytes <= max_bytes
+                    and not header.flags & (turn.rare_flags if known_header else _RARE_FLAGS)
                     and not (session.has_delayed or session.outdated)
                     and not session.may_send_dead_letters
                     and header.producer_name == (source := session.source).name
@@ -576,11 +577,15 @@ class Publishing:
                 ):
                     accepted.append((session, receipt, source.push_batch(header), batch, header))
                     continue
-                self._append(accepted)
+                earlier = accepted
                 accepted = []
-                self._examine(session, (receipt, batch, header), max_bytes, group.level)
+                self._append(earlier)
+                self._examine(session, (receipt, batch, header), max_bytes, turn.level)
             except InvalidFrame as error:
                 malformed[session] = error
+            except BaseException:
+                self._append(accepted)  # their producers' names are in use until they are stored
+                raise
         self._append(accepted)
         return malformed
 
@@ -619,25 +624,25 @@ class Publishing:
             return
         self.admission.forget_displaced()
         sessions, receipts, in_flight, batches, headers = zip(*accepted, strict=True)
-        began_s = (self._group or self._begin_group()).began_s
+        began_s = (self._turn or self._begin_turn()).began_s
         self._writing.extend(zip(sessions, receipts, in_flight, repeat(began_s)))
         self._log.append_published(batches, headers)
 
-    def _begin_group(self) -> _Group:
+    def _begin_turn(self) -> _Turn:
         level = self._level()
         is_limited = self.throttle.on or self._host.publish_gate.may_refuse or self.congested
-        self._group = _Group(
+        self._turn = _Turn(
             began_s=self._clock.monotonic_s(),
             level=level,
             rare_flags=0 if entry_formats(level) == Formats.ALL else _RARE_FLAGS,
             logs_receipts=logs_receipts(),
             room_bytes=0 if is_limited else self._limits.pending_publish_bytes - self.pending_bytes,
         )
-        asyncio.get_running_loop().call_soon(self._end_group)
-        return self._group
+        asyncio.get_running_loop().call_soon(self._end_turn)
+        return self._turn
 
-    def _end_group(self) -> None:
-        self._group = None
+    def _end_turn(self) -> None:
+        self._turn = None
         if self.pending_bytes and not self._host.closed:
             self._storage.appended()
 
@@ -877,7 +882,7 @@ class Publishing:
             producer.end(error)
 
     def limits_changed(self) -> None:
-        self._group = None
+        self._turn = None
         self.release_waiters()
 
     def release_waiters(self) -> None:

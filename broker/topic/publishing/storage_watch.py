@@ -42,7 +42,7 @@ class StorageWatch:
         return self._log.managed.last_confirmed, self._log.managed.schedule.last_confirmed
 
     def appended(self) -> None:
-        """Start the periodic check for blocked writes. Call this after each append."""
+        """Start the periodic check for blocked writes. Call this in each turn with an append."""
         if self._timer is None:
             self._confirmed_before = self._confirmed()
             self._timer = asyncio.get_running_loop().call_later(REPORT_AFTER_S, self._check)

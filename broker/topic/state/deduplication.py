@@ -197,13 +197,6 @@ class Source:
                     " with a new sequence id"
                 )
 
-    def push(self, first: int, last: int, count: int = 0) -> BatchInFlight:
-        """Record that a new batch is being written."""
-        self.last_pushed = last
-        pending = BatchInFlight(first, last, count)
-        self.in_flight.append(pending)
-        return pending
-
     def push_batch(self, header: EntryHeader) -> BatchInFlight:
         """Record that this batch is being written, with its sequence ids if they count."""
         if header.flags & Flag.NO_DEDUPLICATION:

@@ -38,7 +38,7 @@ With `FRAME_BYTES`, twelve busy producers published a fifth less than with a cal
 """
 SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
-"""The max number of payloads in one frame, unless half of the call's streams are more.
+"""A frame holds this many payloads, or one for every second stream if that is more.
 
 If all pending batches travelled in one frame, the client, broker and bookies would work in turn.
 Each further frame, however, costs a commit at every bookie.

@@ -124,7 +124,7 @@ def test_no_new_batch_is_taken_for_a_duplicate_however_the_ids_interleave(seed):
             found = ids.range_of(source, numbers[0], highest, len(numbers))
             if found is not None:
                 assert source.check(*found) is None
-                source.push(*found)
+                source.last_pushed = found[1]
                 source.in_flight.clear()
                 source.store(*found, 1, 1, keep=3)
                 assert ids.range_of(source, numbers[0], highest, len(numbers)) == (highest,) * 2

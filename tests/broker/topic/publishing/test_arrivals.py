@@ -7,7 +7,8 @@ import pytest
 from broker.api.requests import ChecksumMismatch, InitialPosition
 from broker.settings import BrokerLimits
 from broker.topic.publishing.arrivals import MAX_BYTES, Arrivals
-from magnetar.errors import MessageTooLarge
+from broker.topic.publishing.batch_checks import verified_header
+from magnetar.errors import ConnectionFailed, MessageTooLarge
 from tenants.policies import TopicPolicies
 from tests.broker.world import TOPIC, Publisher, Subscriber, world
 from tests.support.waiting import eventually
@@ -94,3 +95,29 @@ async def test_a_checkpoint_that_a_group_triggers_has_the_sequence_ids_of_all_it
         assert [publisher.session.last_sequence_id for publisher in again] == [0] * 15
         subscriber = await Subscriber.open(node, initial_position=InitialPosition.EARLIEST)
         assert await subscriber.receive(16) == [b"m"] * 15 + [b"last"]
+
+
+async def test_an_internal_error_leaves_no_producer_without_an_answer(monkeypatch):
+    async with world() as made:
+        node = await made.broker()
+        earlier, failing, later = [await Publisher.open(node, name) for name in "abc"]
+        other = await Publisher.open(node, "d", topic=TOPIC + "-other")
+        fatal = failing.batch(b"b0")
+
+        def verify(batch, max_bytes):
+            if batch is fatal:
+                raise MemoryError
+            return verified_header(batch, max_bytes)
+
+        monkeypatch.setattr("broker.topic.publishing.publishing.verified_header", verify)
+        arrivals = Arrivals()
+        arrivals.add(earlier.session, earlier.batch(b"a0"))
+        arrivals.add(failing.session, fatal)
+        arrivals.add(later.session, later.batch(b"c0"))
+        arrivals.add(other.session, other.batch(b"d0"))
+        arrivals.publish()
+
+        for publisher in (earlier, failing, later):
+            assert [type(error) for error in publisher.ended] == [ConnectionFailed]
+        await eventually(lambda: len(other.receipts) == 1)
+        assert (await Publisher.open(node, "a")).session.last_sequence_id == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,17 +12,22 @@ from broker.topic.state.state_records import StoredBatch
 from magnetar.errors import InvalidArgument, SequenceOverlap
 
 
+def push(source, first: int, last: int):
+    ids = SimpleNamespace(flags=0, first_sequence_id=first, last_sequence_id=last, count=0)
+    return source.push_batch(ids)
+
+
 def stored_up_to(sources: Deduplication, name: str, last: int) -> None:
     source = sources.open(name, 0)
     for number in range(last + 1):
-        sources.stored(source, source.push(number, number), 1, number)
+        sources.stored(source, push(source, number, number), 1, number)
 
 
 def test_known_batches_come_back_with_their_ids() -> None:
     sources = Deduplication(remembered_batches=3, automatic_sources=10)
     stored_up_to(sources, "p", 5)
     source = sources.open("p", 1)
-    flying = source.push(6, 9)
+    flying = push(source, 6, 9)
 
     assert source.check(10, 10) is None
     assert source.check(7, 8) is flying
@@ -36,8 +42,8 @@ def test_what_was_refused_is_not_taken_for_stored() -> None:
     sources = Deduplication(remembered_batches=10, automatic_sources=10)
     source = sources.open("p", 0)
     for first, last in ((2, 3), (6, 9)):
-        sources.stored(source, source.push(first, last), 1, first)
-    source.push(12, 20)  # in flight
+        sources.stored(source, push(source, first, last), 1, first)
+    push(source, 12, 20)  # in flight
 
     for first, last in ((0, 1), (4, 5), (1, 2), (3, 6), (5, 12), (10, 11), (11, 12), (11, 25)):
         with pytest.raises(InvalidArgument, match="was rejected earlier, and higher ids have"):
@@ -81,7 +87,7 @@ def test_changes_and_snapshots_make_the_same_map() -> None:
 def test_what_is_in_flight_is_in_no_record() -> None:
     sources = Deduplication(remembered_batches=10, automatic_sources=10)
     source = sources.open("p", 0)
-    source.push(0, 5)
+    push(source, 0, 5)
 
     (progress,) = sources.take_changes()
 
@@ -137,6 +143,6 @@ def test_a_producer_that_has_gone_takes_little_memory_and_keeps_its_batches() ->
 
     assert sources.snapshot() == before
     assert len(pickle.dumps(source)) < 10_000
-    sources.stored(source, source.push(1_000, 1_000), 2, 0)
+    sources.stored(source, push(source, 1_000, 1_000), 2, 0)
     assert source.check(4, 4) == StoredBatch(4, 4, 1, 4)
     assert source.confirmed[-1] == StoredBatch(1_000, 1_000, 2, 0)
