@@ -232,7 +232,10 @@ def _without_repeats(wanted: Sequence[wire.WantedOffsets]) -> list[wire.WantedOf
 def _subscribed(group: GroupDescription | AssignedDescription) -> set[str]:
     """Return the topics of a group's members. Raises GroupError if they are unknown."""
     if isinstance(group, AssignedDescription):
-        return {topic.name for one, _ in group.members for topic in one.topics.values()}
+        members = [member for member, _ in group.members]
+        matched = {topic.name for member in members for topic in member.topics.values()}
+        # A named topic may have been created since the member's last heartbeat.
+        return matched.union(*(member.wanted.topics for member in members))
     if group.members and group.protocol_type != CONSUMER:
         raise GroupError(Problem.NOT_EMPTY)
     subscribed: set[str] = set()
