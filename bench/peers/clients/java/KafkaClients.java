@@ -21,7 +21,7 @@ final class KafkaClients implements Clients {
         topic = run.text("topic");
     }
 
-    public Producer openProducer() {
+    public Producer openProducer() throws Exception {
         boolean hasBatches = run.flag("has_batches");
         Map<String, Object> settings = Map.of(
                 "bootstrap.servers", run.text("address"),
@@ -30,7 +30,11 @@ final class KafkaClients implements Clients {
                 "enable.metrics.push", false);
         var producer = new KafkaProducer<>(settings, new StringSerializer(), new ByteArraySerializer());
         opened.add(producer);
-        producer.partitionsFor(topic);
+        int partitions = producer.partitionsFor(topic).size();
+        // A producer that pipelines batches to partitions that Kafka is still creating can stay blocked.
+        for (int index = 0; partitions > 1 && index < partitions; index++) {
+            producer.send(new ProducerRecord<>(topic, index, null, new byte[0])).get();
+        }
         return (key, body, done) -> producer.send(new ProducerRecord<>(topic, key, body), (place, error) -> done.accept(error));
     }
 
