@@ -139,6 +139,7 @@ class ConsumerSession:
         "hash_ranges",
         "held",
         "host",
+        "is_pulled",
         "lost_access",
         "missed_messages",
         "name",
@@ -187,6 +188,8 @@ class ConsumerSession:
         self._on_event = on_event
         self.backlog_bytes = backlog_bytes
         self._frame_bytes = frame_bytes
+        self.is_pulled = False
+        """Whether its backlog only says if a pull is full, so that each entry needs a check."""
         self._outgoing: list[Delivery] = []
         self._outgoing_bytes = 0
         self.permits = 0

@@ -59,7 +59,7 @@ def _fitting(
     upcoming: Iterable[StoredEntry],
 ) -> list[StoredEntry]:
     """Return the first of the upcoming entries, which begin at `ordinal`, that can be sent."""
-    max_entries = sender.step_entries
+    max_entries = 1 if consumer.is_pulled else sender.step_entries
     if sender.tracked:
         max_entries = min(max_entries, sender.free_entries)
         if sender.step_entries != NO_BOUND:  # a new consumer may be much slower than the others

@@ -84,6 +84,7 @@ class PullSession:
         """Link this pull session to the consumer session that was opened for it."""
         consumer.exact = True
         self._consumer = consumer
+        consumer.is_pulled = True
 
     def used_by(self, client: ClientInfo | None) -> None:
         """Show the client of the latest pull, because the gateway's sessions serve many."""
