@@ -13,7 +13,7 @@ from magnetar.runtime.network import Buffer
 _log = logging.getLogger(__name__)
 
 MAX_BYTES: Final = 128 << 10
-"""Collected batches do not make a topic congested yet, so this bounds what it takes too much."""
+"""Collected batches are published at this size, because no limit of a topic counts them yet."""
 
 
 class Arrivals:
