@@ -49,6 +49,8 @@ def run(lines: list[str], folder: Path, release: dict[str, str]) -> Any:
 def comparable(line: str, stdout: str) -> Any:
     text = re.sub(r"(?<=: )[\d.e+-]+", "0", stdout) if line.startswith("perf") else stdout
     text = VARYING.sub("0", text)
+    if line.startswith("admin policies set") and "--json" not in line:
+        return sorted(text.splitlines())  # release 0.4.0 prints them in a random order
     return json.loads(text) if "--json" in line else text
 
 

@@ -85,6 +85,9 @@ def test_tenants_namespaces_and_policies(shell: Shell) -> None:
         "deduplication": False,
     }
     assert shell.json("policies set ack_quorum= --topic shop/orders/x") == {"deduplication": False}
+    names = ["ack_quorum", "deduplication", "ensemble_size", "retention_bytes", "write_quorum"]
+    values = "ack_quorum=1 ensemble_size=1 retention_bytes=1GB write_quorum=1"
+    assert [*shell.json(f"policies set {values} --topic shop/orders/x")] == names
     assert shell.json("policies get --namespace shop/orders") == {"retention_minutes": 60}
     assert shell.text("policies get --namespace shop/orders").split() == [
         "POLICY",

@@ -115,6 +115,7 @@ def _shown(name: str, value: int | bool | str) -> int | bool | str:
 
 def _show(found: Mapping[str, int | bool | str], output: Format) -> None:
     """Print policies, using the names that the `policies set` command accepts."""
+    found = dict(sorted(found.items()))
     if output.structured:
         dump(output, found)
         return
