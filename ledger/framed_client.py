@@ -124,7 +124,16 @@ class FramedBookieClient:
     def _schedule_sweep(self) -> None:
         if self._sweeper is None and not self._closed:
             loop = asyncio.get_running_loop()
-            self._sweeper = loop.call_later(self._limits.timeout_check_interval_s, self._sweep)
+            due_s = loop.time() + self._limits.timeout_check_interval_s
+            self._sweeper = loop.call_at(due_s, self._on_timer, due_s)
+
+    def _on_timer(self, due_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        if loop.time() - due_s > self._limits.ping_timeout_s:
+            # This process has stalled, so its requests may be unsent and their replies unread.
+            self._sweeper = loop.call_later(self._limits.ping_timeout_s, self._sweep)
+        else:
+            self._sweep()
 
     def _sweep(self) -> None:
         self._sweeper = None

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from functools import partial
 
 import pytest
@@ -99,6 +100,18 @@ async def test_silence_is_unknown_after_the_deadline() -> None:
     )
     assert status is Status.UNKNOWN and lac == ReadLacReply(Status.UNKNOWN)
     await eventually(lambda: bookie.links[0].closed)
+    await calls.close()
+
+
+async def test_a_stall_of_the_client_does_not_time_out_its_requests() -> None:
+    calls = client(ScriptedBookie(), FAST)
+    assert await calls.add(K1, add(0)) is Status.OK
+
+    pending = asyncio.gather(calls.add(K1, add(1)), calls.read_lac(K1, ReadLacRequest(LEDGER)))
+    asyncio.get_running_loop().call_soon(time.sleep, 1.2 * FAST.ping_timeout_s)
+    status, lac = await pending
+
+    assert (status, lac.status) == (Status.OK, Status.OK)
     await calls.close()
 
 
