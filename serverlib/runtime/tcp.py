@@ -32,8 +32,7 @@ MAX_FRAME_BYTES: Final = 64 << 20
 """The default size limit for frames in both directions."""
 
 _LENGTH_BYTES: Final = 4
-_FLUSH_BYTES: Final = 8 << 10
-"""More is written at once, so that the peer works on it during the rest of this turn."""
+_FLUSH_BYTES: Final = 512 << 10  # above this, write without waiting for the next iteration
 _JOIN_BYTES: Final = 64 << 10  # below this one copy is cheaper than a vector of small parts
 _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
