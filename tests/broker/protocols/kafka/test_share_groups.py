@@ -194,6 +194,15 @@ async def test_only_the_exact_mode_splits_a_batch(raw, join, mode, expected):
     assert sorted(await take(second, 6 - len(expected))) == [*range(len(expected), 6)]
 
 
+async def test_a_fast_member_gets_no_more_than_max_bytes(raw, join):
+    member = await join("m1")
+    for _ in range(120):
+        await raw.produce("t", batch(bytes(1_000)))
+    await member.acknowledge(dict.fromkeys(await take(member, 100, max_records=100), ACCEPT))
+
+    assert [*await take(member, 1, max_bytes=500)] == [100]
+
+
 async def test_parts_of_a_large_batch_keep_their_offsets(raw, join):
     member, values = await join("m"), [b"%d" % number * 5_000 for number in range(40)]
     await raw.produce("t", batch(*values))
