@@ -28,7 +28,7 @@ def commands() -> str:
         "",
         GENERATED,
         "",
-        "`magnetar admin` has [its own page](admin_commands.md). [Command line](../cli.md) explains"
+        "`magnetar admin` has [its own page](admin_commands.md). [Command line](cli.md) explains"
         " contexts, completion and output formats. Every command takes `-h` or `--help`.",
         "",
         "## Global options",
@@ -150,7 +150,7 @@ def metrics() -> str:
         "Names that end in `_total` are counters: they count from the start of the process, or"
         " from the loading of a topic. The others are gauges, unless they are marked as histograms."
         " `name{label}` has a series for each value of the label. On Linux, every process also has"
-        " the usual `process_*` metrics. [monitoring.md](monitoring.md) has alerts and"
+        " the usual `process_*` metrics. [Monitoring](../operating/monitoring.md) has alerts and"
         " dashboards.",
     ]
     for process, table in (
@@ -206,8 +206,8 @@ set. To see the effective values and where they come from:
     magnetar config show broker --config magnetar.toml
 
 The defaults suit most clusters. Policies of topics, such as retention and copies, are set while the
-cluster runs: see [policies](../policies.md). Clients have
-[limits of their own](../cookbook/limits.md).
+cluster runs: see [policies](policies.md). Clients have
+[limits of their own](client_limits.md).
 """
 
 
@@ -265,8 +265,8 @@ def port_exceptions() -> str:
         "",
         GENERATED,
         "",
-        "[Permissions](../operating/users.md), their revocation, and the [rates, quotas and"
-        " bounds](../policies.md) are tested on every port:"
+        "[Permissions](../operating/access_control.md), their revocation, and the [rates, quotas and"
+        " bounds](policies.md) are tested on every port:"
         f" {', '.join(PORT_NAMES.values())}. They hold on all of them, except as listed here.",
         "",
         "| port | rules that do not apply | why, and what applies instead |",
@@ -289,7 +289,7 @@ def differences(system: str, reference: str, protocol: str = "") -> str:
         GENERATED,
         "",
         "A [differential test](../internals/testing.md#differential-tests) compares what"
-        f" [{system}'s clients](../cookbook/{page}_clients.md) see here and in"
+        f" [{system}'s clients](../clients/{page}.md) see here and in"
         f" {reference}. It fails for any difference that is not in this list.",
         "",
         "| difference | details | reason |",
@@ -310,8 +310,8 @@ PAGES = {
     "reference/commands.md": commands,
     "reference/admin_commands.md": admin_commands,
     "reference/port_exceptions.md": port_exceptions,
-    "operating/metrics.md": metrics,
-    "operating/configuration.md": configuration,
+    "reference/metrics.md": metrics,
+    "reference/configuration.md": configuration,
 }
 
 

@@ -9,12 +9,20 @@ from pathlib import Path
 import pytest
 
 from tests.documented_programs import REPOSITORY, run, url
-from tests.server.local.home import home
 
-COOKBOOK = REPOSITORY / "docs" / "cookbook"
-PAGES = sorted(page for page in COOKBOOK.glob("*.md") if page.name != "README.md")
-TWO_SITES = COOKBOOK / "two_sites.md"
-"""This page starts its own clusters."""
+DOCS = REPOSITORY / "docs"
+COOKBOOK = DOCS / "cookbook"
+GUIDES = sorted(
+    page
+    for folder in (COOKBOOK, DOCS / "clients")
+    for page in folder.glob("*.md")
+    if page.name != "README.md"
+)
+PAGES = [
+    *GUIDES,
+    *sorted(DOCS.glob("reference/behaviour/*.md")),
+    DOCS / "reference/client_limits.md",
+]
 OTHER_LANGUAGES = (COOKBOOK / "http.md", COOKBOOK / "grpc.md")
 """test_other_languages.py runs these pages."""
 
@@ -22,7 +30,6 @@ BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
     pytest.param(text, id=f"{page.stem}-{number}")
     for page in PAGES
-    if page != TWO_SITES
     for number, text in enumerate(BLOCK.findall(page.read_text()))
 ]
 
@@ -30,7 +37,7 @@ SHELL = re.compile(r"^```sh\n(.*?)^```", re.S | re.M)
 SESSIONS = [
     pytest.param("".join(blocks), id=page.stem)
     for page in PAGES
-    if page not in (TWO_SITES, *OTHER_LANGUAGES) and (blocks := SHELL.findall(page.read_text()))
+    if page not in OTHER_LANGUAGES and (blocks := SHELL.findall(page.read_text()))
 ]
 
 SESSION_LIMIT_S = 480
@@ -45,14 +52,16 @@ TOPIC = re.compile(
 TIMES = [1, pytest.param(2, marks=pytest.mark.slow)]
 """Programs must also work when a reader runs them a second time."""
 
-__all__ = ["home", "url"]
+__all__ = ["url"]
 
 
 def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
-    contents = (COOKBOOK / "README.md").read_text()
+    unlisted = [
+        page for page in GUIDES if f"({page.name})" not in page.with_name("README.md").read_text()
+    ]
 
-    assert [page.name for page in PAGES if f"({page.name})" not in contents] == []
-    assert {page for page in PAGES if not BLOCK.search(page.read_text())} == {*OTHER_LANGUAGES}
+    assert unlisted == []
+    assert {page for page in GUIDES if not BLOCK.search(page.read_text())} == {*OTHER_LANGUAGES}
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
@@ -80,7 +89,7 @@ def test_pages_do_not_share_topics() -> None:
             for found in TOPIC.finditer(text):
                 used.setdefault(found[1] or found[2], set()).add(page.name)
 
-    assert len(used) > len(PAGES)
+    assert len(used) > len(GUIDES)
     assert {topic: pages for topic, pages in used.items() if len(pages) > 1} == {}
 
 
@@ -93,18 +102,3 @@ def test_shell_session_runs(session: str, times: int, url: str) -> None:
     magnetar = f'magnetar() {{ "{sys.executable}" -m magnetar "$@"; }}'
 
     run("bash", "-euc", f"{magnetar}\n" + f"{session}\n" * times, url=url, limit_s=SESSION_LIMIT_S)
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(SESSION_LIMIT_S + 30)
-@pytest.mark.usefixtures("home")
-def test_two_sites_fail_over_and_back() -> None:
-    page = BLOCK.sub(r"```sh\npython - <<'END'\n\1END\n```", TWO_SITES.read_text())
-    start = f"PATH={Path(sys.executable).parent}:$PATH\n"
-
-    printed = run(
-        "bash", "-euc", start + "".join(SHELL.findall(page)), limit_s=SESSION_LIMIT_S, url=""
-    )
-
-    assert re.findall(r"^\d$", printed, re.M) == [*"12345"], printed
-    assert re.search(r"it has all messages of east up to \d{4}-", printed), printed

@@ -93,7 +93,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} ledgers have too few copies"
-          page: docs/operating/repair.md#check-a-cluster
+          page: docs/operating/scaling.md#check-a-cluster
 
       - alert: MagnetarDamagedEntries
         expr: increase(magnetar_bookie_corrupt_reads_total[1h]) > 0
@@ -205,7 +205,7 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "A rate limit slows down clients of {{ $labels.namespace }}"
-          page: docs/policies.md#rates
+          page: docs/reference/policies.md#rates
 
       - alert: MagnetarPeerDisconnected
         expr: sum by (peer) (magnetar_replication_disconnected_topics) > 0

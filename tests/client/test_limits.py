@@ -14,7 +14,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument
 from magnetar.runtime.clock import SystemClock
 from tests.client.memory_broker import MemoryCluster
 
-PAGE = Path(__file__).parents[2] / "docs/cookbook/limits.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/client_limits.md"
 
 
 class SkippingClock(SystemClock):

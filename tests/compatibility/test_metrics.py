@@ -18,7 +18,7 @@ LABEL = re.compile(r"(\w+)[=!]~?\"|by \(([^)]+)\)")
 def test_the_page_lists_exactly_the_metrics_that_exist(
     cluster_metrics: dict[str, list[str]],
 ) -> None:
-    page = (REPOSITORY / "docs/operating/metrics.md").read_text()
+    page = (REPOSITORY / "docs/reference/metrics.md").read_text()
     listed = re.findall(r"^\| `(\w+)(?:\{([\w,]+)\})?` \| (\w+)", page, re.MULTILINE)
     expected = {}
     for name, shown, first_word in listed:

@@ -84,7 +84,7 @@ def test_a_table_view_has_the_values_of_a_copied_pulsar_topic(follow, standalone
                 producer.send(value, partition_key=key)
             old.admin.topics.compact(topic)
             producer.send(TOMBSTONE, partition_key="pear")
-    page = (REPOSITORY / "docs/operating/from_pulsar.md").read_text()
+    page = (REPOSITORY / "docs/clients/pulsar.md").read_text()
     [program] = re.findall(r"^```python\n(.*?)^```", page, re.S | re.M)
     monkeypatch.setenv("TOKEN", token_of("billing"))
 

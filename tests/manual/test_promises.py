@@ -9,6 +9,7 @@ from tests.manual.promises import PROMISES
 
 TESTS = Path(__file__).resolve().parents[1]
 DOCS = TESTS.parent / "docs"
+GUIDES = ("concepts", "tutorials", "cookbook", "clients", "operating", "reference/behaviour")
 PROMISING = re.compile(
     r"\b(never|always|(at least|exactly) once|without (any )?los(s|ing)"
     r"|(loses?|miss(es)?) (nothing|none|no \w+)"
@@ -50,12 +51,12 @@ def test_a_new_promise_is_noticed():
 def test_every_promise_is_in_the_table():
     missing = [
         f"{page.relative_to(DOCS)}: {sentence}"
-        for folder in ("cookbook", "operating")
+        for folder in GUIDES
         for page in sorted((DOCS / folder).glob("*.md"))
         for sentence in unlisted(page.read_text(), [*PROMISES.get(f"{folder}/{page.name}", ())])
     ]
 
-    assert not missing, "add these to promises.py, with their tests:\n" + "\n".join(missing)
+    assert not missing, "add these to promises/, with their tests:\n" + "\n".join(missing)
 
 
 def test_every_quotation_is_on_its_page():

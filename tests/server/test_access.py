@@ -11,7 +11,7 @@ import pytest
 
 from tests.server.standalone import ENVIRONMENT, RUN_LIMIT_S, Standalone
 
-PAGE = (Path(__file__).parents[2] / "docs/operating/access_tutorial.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs/tutorials/tenant.md").read_text()
 START, CLI, CURL, SDK = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.S | re.M)
 
 

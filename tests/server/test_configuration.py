@@ -40,7 +40,7 @@ from server.configuration import (
     variable,
 )
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/operating/configuration.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/configuration.md"
 Started = Callable[[], AbstractAsyncContextManager[str]]
 PARTS = (
     BrokerSettings,

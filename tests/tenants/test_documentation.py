@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tenants.policies import INT64_MAX, SETTINGS, Setting
 
-REFERENCE = Path(__file__).resolve().parents[2] / "docs" / "policies.md"
+REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference/policies.md"
 
 
 def row(setting: Setting) -> str:

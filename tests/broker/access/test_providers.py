@@ -49,7 +49,7 @@ from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider, SkippingClock
 from tests.support.cluster import InProcessCluster
 
-MANUAL = Path(__file__).parents[3] / "docs/operating/authentication.md"
+MANUAL = Path(__file__).parents[3] / "docs/operating/access_control.md"
 
 
 @pytest.mark.parametrize("retired", ["../old.key", "old.key.bak"])
@@ -333,7 +333,7 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
 async def test_the_plug_in_of_the_manual(
     made: InProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    install("operating/authentication.md", "## Your own provider", tmp_path, monkeypatch)
+    install("operating/access_control.md", "## Your own provider", tmp_path, monkeypatch)
     file = tmp_path / "keys.json"
     file.write_text(f'{{"{hashlib.sha256(b"key-123").hexdigest()}": "app"}}')
 

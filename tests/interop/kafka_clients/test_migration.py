@@ -24,7 +24,7 @@ from tests.interop.kafka_clients.programs import mirror_jars, tool_jars
 
 pytestmark = pytest.mark.timeout(900)
 
-PAGE = ROOT / "docs" / "operating" / "from_kafka.md"
+PAGE = ROOT / "docs/clients/kafka.md"
 WAIT_S = 240
 OUTAGE_S = 30
 """By default, MirrorMaker abandons its task after about ten seconds without a coordinator."""

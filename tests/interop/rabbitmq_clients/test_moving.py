@@ -65,7 +65,7 @@ async def test_clients_notice_no_move_in_either_direction(made, tmp_path):
 
 
 async def test_the_shovel_of_the_manual_forwards_the_backlog_and_later_retries(made, tmp_path):
-    page = (ROOT / "docs/operating/from_rabbitmq.md").read_text()
+    page = (ROOT / "docs/clients/rabbitmq.md").read_text()
     [shovel] = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
 
     def switch(rabbit, url):

@@ -43,7 +43,7 @@ def processes_in(folder: Path) -> list[str]:
 
 @pytest.mark.slow
 def test_the_manual_keeps_messages_across_kills_and_a_stop(home, monkeypatch):
-    page = (ROOT / "docs/operating/local_cluster.md").read_text()
+    page = (ROOT / "docs/tutorials/local_cluster.md").read_text()
     [block] = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
     script = block.replace("local start", f"local start {FREE_PORTS}")
     monkeypatch.setenv("ZOOKEEPER_JARS", str(OWN_JARS))

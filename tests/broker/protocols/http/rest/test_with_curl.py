@@ -12,7 +12,7 @@ import pytest
 from tests.programs import needs
 from tests.server.standalone import Standalone, standalone
 
-PAGE = Path(__file__).resolve().parents[5] / "docs" / "rest.md"
+PAGE = Path(__file__).resolve().parents[5] / "docs/reference/rest.md"
 COMMANDS = re.findall(r"^\| .*\| `(curl .*)` \|$", PAGE.read_text(), re.M)
 SETTINGS = "\n".join(re.findall(r"^    ((?:api|json)=.*)$", PAGE.read_text(), re.M))
 

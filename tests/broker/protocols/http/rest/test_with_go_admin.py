@@ -1,4 +1,4 @@
-"""The tests of Pulsar's Go admin client, unmodified. docs/rest.md gives the totals."""
+"""The tests of Pulsar's Go admin client, unmodified. docs/reference/rest.md gives the totals."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def output_of(*command: object, **options) -> str:
 def test_the_documented_tests_pass(tmp_path: Path) -> None:
     if subprocess.run([*ISOLATED, "true"]).returncode:
         pytest.skip("this user may not make network namespaces")
-    page = " ".join((REPOSITORY / "docs/rest.md").read_text().split())
+    page = " ".join((REPOSITORY / "docs/reference/rest.md").read_text().split())
     listed = [name for names in EXPECTED_FAILURES.values() for name in names]
     module = output_of("go", "mod", "download", "-json", f"{MODULE}@{VERSION}", cwd=tmp_path)
     source = json.loads(module)["Dir"]
