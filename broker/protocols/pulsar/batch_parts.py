@@ -1,6 +1,6 @@
 """Chooses how a consumer gets a part of a batch, and limits its acknowledgements to that part (P4).
 
-Decision 0058 describes the behaviour of the clients on which this relies.
+docs/adr/pulsar.md describes the behaviour of the clients on which this relies.
 """
 
 from __future__ import annotations

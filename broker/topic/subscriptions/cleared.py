@@ -1,4 +1,7 @@
-"""The delayed messages that were cleared from one subscription's backlog (decision 0111)."""
+"""The delayed messages that were cleared from one subscription's backlog.
+
+docs/adr/delayed_messages.md gives the reasons.
+"""
 
 from __future__ import annotations
 
