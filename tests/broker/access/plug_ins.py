@@ -1,4 +1,7 @@
-"""Installs the plug-in that a section of the manual shows."""
+"""Installs the plug-in that a section of the manual shows.
+
+Its module is fenced as `py`, because test_cookbook.py runs `python` blocks as whole programs.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +13,13 @@ DOCS = Path(__file__).parents[3] / "docs"
 
 
 def install(page: str, heading: str, folder: Path, monkeypatch) -> None:
-    section = (DOCS / page).read_text().partition(heading)[2]
+    section = (DOCS / page).read_text().partition(heading)[2].partition("\n## ")[0]
     blocks = dict(re.findall(r"^```(\w+)\n(.*?)^```", section, re.S | re.M))
-    assert len(blocks["python"].splitlines()) <= 50
+    assert len(blocks["py"].splitlines()) <= 50
     ((group, points),) = tomllib.loads(blocks["toml"])["project"]["entry-points"].items()
     ((name, target),) = points.items()
     module = target.partition(":")[0]
-    (folder / f"{module}.py").write_text(blocks["python"])
+    (folder / f"{module}.py").write_text(blocks["py"])
     (installed := folder / f"{module}-1.dist-info").mkdir()
     (installed / "METADATA").write_text(f"Name: {name}\nVersion: 1\n")
     (installed / "entry_points.txt").write_text(f"[{group}]\n{name} = {target}\n")

@@ -22,7 +22,9 @@ STATS = "/admin/v2/persistent/shop/sales/orders/stats"
 
 @pytest.fixture
 def rules(tmp_path, monkeypatch):
-    install("operating/access_control.md", "## Your own authorization", tmp_path, monkeypatch)
+    install(
+        "reference/behaviour/access_control.md", "## Your own authorization", tmp_path, monkeypatch
+    )
     (file := tmp_path / "prefixes.json").write_text("{}")
     return file
 

@@ -333,7 +333,7 @@ async def test_a_certificate_that_nobody_verified_gives_no_role(
 async def test_the_plug_in_of_the_manual(
     made: InProcessCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    install("operating/access_control.md", "## Your own provider", tmp_path, monkeypatch)
+    install("reference/behaviour/access_control.md", "## Your own provider", tmp_path, monkeypatch)
     file = tmp_path / "keys.json"
     file.write_text(f'{{"{hashlib.sha256(b"key-123").hexdigest()}": "app"}}')
 

@@ -434,9 +434,13 @@ async def test_an_export_loads_no_topic_and_leaves_out_what_clients_declare(tmp_
 
 
 async def test_the_examples_of_the_guide_and_the_help_apply(site: Site) -> None:
-    guide = (Path(__file__).parents[3] / "docs/operating/resource_files.md").read_text()
+    docs = Path(__file__).parents[3] / "docs"
+    examples = [
+        (docs / folder / "resource_files.md").read_text().split("```")[1].removeprefix("yaml")
+        for folder in ("operating", "reference/behaviour")
+    ]
     site.environment["ALICE_PASSWORD"] = "a password"
-    for file in (guide.split("```")[1].removeprefix("yaml"), apply.__doc__.partition("\b")[2]):
+    for file in (*examples, apply.__doc__.partition("\b")[2]):
         assert (await site.apply(file))["changes"]
         assert not (await site.apply(file))["changes"]
 

@@ -3,7 +3,7 @@
 from tests.manual.promises.shared import REPLICATED
 
 PROMISES = {
-    "operating/access_control.md": {
+    "reference/behaviour/access_control.md": {
         "The key decides the algorithm, never the token": (
             "client/tokens::signatures_that_do_not_count client/tokens::a_public_key_is_no_secret"
         ),
@@ -13,6 +13,8 @@ PROMISES = {
         "nothing reconnects, and nothing is delivered again": (
             "broker/access/renewal::every_stream_stays_open_over_renewals"
         ),
+    },
+    "operating/access_control.md": {
         "never a superuser": "broker/access/separation::"
         "a_tenants_role_has_no_rights_outside_its_tenant",
     },

@@ -1,12 +1,12 @@
 """The promises of the guides on deploying, scaling and monitoring."""
 
-from tests.manual.promises.shared import NO_PROMISE
-
 PROMISES = {
     "operating/scaling.md": {
         "One topic is never split": (
             "broker/cluster/ownership/ownership::an_owned_topic_is_served_by_its_owner_only"
         ),
+    },
+    "reference/behaviour/scaling.md": {
         "never deleted while that broker's session lives": (
             "server/tools/orphans::a_ledger_stays_writable_while_its_creator_lives"
         ),
@@ -21,7 +21,7 @@ PROMISES = {
     "reference/metrics.md": {
         "Always 1; the label": "manual/operating::the_version_metric_is_1",
     },
-    "operating/sizing.md": {
+    "reference/behaviour/sizing.md": {
         "a tenant always leaves room for the other tenants": "broker/topic/memory/budget::"
         "a_tenant_that_has_filled_its_share_leaves_room_for_another",
     },
@@ -34,6 +34,5 @@ PROMISES = {
             "ledger/defects::defect_bp46_a_bookie_in_limbo_cannot_truncate_a_ledger"
             " bookie/faults::a_lost_file_is_limbo"
         ),
-        "start it as always": NO_PROMISE,
     },
 }
