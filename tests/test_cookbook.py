@@ -9,12 +9,13 @@ from pathlib import Path
 import pytest
 
 from tests.documented_programs import REPOSITORY, run, url
+from tests.manual.client_guides import CLIENT_GUIDES, MOVE
 
 DOCS = REPOSITORY / "docs"
 COOKBOOK = DOCS / "cookbook"
 GUIDES = sorted(
     page
-    for folder in (COOKBOOK, DOCS / "clients")
+    for folder in (COOKBOOK, CLIENT_GUIDES)
     for page in folder.glob("*.md")
     if page.name != "README.md"
 )
@@ -26,18 +27,29 @@ PAGES = [
 OTHER_LANGUAGES = (COOKBOOK / "http.md", COOKBOOK / "grpc.md")
 """test_other_languages.py runs these pages."""
 
+
+def text_of(page: Path) -> str:
+    """Return a page without the steps for moving over, which have their own tests."""
+    return MOVE.sub("", page.read_text()) if page.parent == CLIENT_GUIDES else page.read_text()
+
+
+def name_of(page: Path) -> str:
+    """A guide and its page in the reference have the same file name."""
+    return f"{page.stem}-behaviour" if page.parent.name == "behaviour" else page.stem
+
+
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.S | re.M)
 PROGRAMS = [
-    pytest.param(text, id=f"{page.stem}-{number}")
+    pytest.param(text, id=f"{name_of(page)}-{number}")
     for page in PAGES
-    for number, text in enumerate(BLOCK.findall(page.read_text()))
+    for number, text in enumerate(BLOCK.findall(text_of(page)))
 ]
 
 SHELL = re.compile(r"^```sh\n(.*?)^```", re.S | re.M)
 SESSIONS = [
-    pytest.param("".join(blocks), id=page.stem)
+    pytest.param("".join(blocks), id=name_of(page))
     for page in PAGES
-    if page not in OTHER_LANGUAGES and (blocks := SHELL.findall(page.read_text()))
+    if page not in OTHER_LANGUAGES and (blocks := SHELL.findall(text_of(page)))
 ]
 
 SESSION_LIMIT_S = 480
@@ -61,7 +73,7 @@ def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
     ]
 
     assert unlisted == []
-    assert {page for page in GUIDES if not BLOCK.search(page.read_text())} == {*OTHER_LANGUAGES}
+    assert {page for page in GUIDES if not BLOCK.search(text_of(page))} == {*OTHER_LANGUAGES}
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
@@ -85,7 +97,7 @@ def test_pages_do_not_share_topics() -> None:
     """With shared topics, running one page would change the results of another."""
     used: dict[str, set[str]] = {}
     for page in PAGES:
-        for text in BLOCK.findall(page.read_text()) + SHELL.findall(page.read_text()):
+        for text in BLOCK.findall(text_of(page)) + SHELL.findall(text_of(page)):
             for found in TOPIC.finditer(text):
                 used.setdefault(found[1] or found[2], set()).add(page.name)
 

@@ -1,11 +1,10 @@
-"""The commands of the pages on moving over let a client in with the credentials that it had."""
+"""The commands of the guides for moving over let a client in with the credentials that it had."""
 
 from __future__ import annotations
 
 import asyncio
 import base64
 import hashlib
-import re
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -20,7 +19,8 @@ from magnetar.admin.values import AccessKey
 from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.mqtt.raw import connected
 from tests.broker.protocols.rocketmq.signatures import signing
-from tests.documented_programs import REPOSITORY, run
+from tests.documented_programs import run
+from tests.manual.client_guides import moving_blocks
 from tests.server.standalone import RUN_LIMIT_S, Standalone, standalone
 
 __all__ = ["standalone"]
@@ -42,11 +42,10 @@ def follow(tmp_path, monkeypatch):
     Path("pulsar.key").write_bytes(KEY)
     server = Standalone(tmp_path / "moved")
 
-    def run_page(system: str, protocol: str) -> int:
+    def run_page(protocol: str) -> int:
         access = "--access-control enforce --token-key pulsar.key --superuser admin"
         server.start(f"--{protocol}-port={(port := free_port())}", *access.split())
-        page = (REPOSITORY / f"docs/operating/from_{system}.md").read_text()
-        script = "".join(re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M))
+        script = "".join(moving_blocks(protocol))
         path = f'PATH="{Path(sys.executable).parent}:$PATH"\n'
         run("bash", "-euc", path + script, url=server.url, limit_s=RUN_LIMIT_S)
         return port
@@ -57,10 +56,7 @@ def follow(tmp_path, monkeypatch):
 
 
 def test_a_pulsar_consumer_that_moves_last_gets_the_earlier_messages(follow):
-    url, topic = (
-        f"pulsar://{LOOPBACK}:{follow('pulsar', 'pulsar')}",
-        "persistent://shop/orders/paid",
-    )
+    url, topic = f"pulsar://{LOOPBACK}:{follow('pulsar')}", "persistent://shop/orders/paid"
     client = pulsar.Client(url, authentication=pulsar.AuthenticationToken(token_of("billing")))
     try:
         client.create_producer(topic).send(b"early")
@@ -72,7 +68,7 @@ def test_a_pulsar_consumer_that_moves_last_gets_the_earlier_messages(follow):
 
 def test_a_table_view_has_the_values_of_a_copied_pulsar_topic(follow, standalone, monkeypatch):
     topic = "shop/orders/prices"
-    new_url = f"pulsar://{LOOPBACK}:{follow('pulsar', 'pulsar')}"
+    new_url = f"pulsar://{LOOPBACK}:{follow('pulsar')}"
     port = free_port()
     standalone.start(f"--pulsar-port={port}")
     with sync.Client(standalone.url) as old:
@@ -84,8 +80,7 @@ def test_a_table_view_has_the_values_of_a_copied_pulsar_topic(follow, standalone
                 producer.send(value, partition_key=key)
             old.admin.topics.compact(topic)
             producer.send(TOMBSTONE, partition_key="pear")
-    page = (REPOSITORY / "docs/clients/pulsar.md").read_text()
-    [program] = re.findall(r"^```python\n(.*?)^```", page, re.S | re.M)
+    [program] = moving_blocks("pulsar", "python")
     monkeypatch.setenv("TOKEN", token_of("billing"))
 
     command = sys.executable, "-c", program, f"pulsar://{LOOPBACK}:{port}", new_url, topic
@@ -103,7 +98,7 @@ async def test_a_device_keeps_its_password_and_its_own_topics(follow):
     stored = f"$7$101${base64.b64encode(salt).decode()}${base64.b64encode(hashed).decode()}"
     Path("passwd").write_text(f"pump:{stored}\ndashboard:{stored}\n")
     Path("bridge.password").write_text("a password of the bridge")
-    port = await asyncio.to_thread(follow, "mosquitto", "mqtt")
+    port = await asyncio.to_thread(follow, "mqtt")
     address = SimpleNamespace(host=LOOPBACK, port=port)
 
     async with (
@@ -121,7 +116,7 @@ async def test_a_rocketmq_group_that_moves_late_gets_what_another_has_consumed(f
     key = AccessKey("shipping-app", "an old secret key")
     Path("shipping.password").write_text("a password of the user")
     Path("shipping.secret").write_text(key.secret_key + "\n")
-    port = await asyncio.to_thread(follow, "rocketmq", "rocketmq")
+    port = await asyncio.to_thread(follow, "rocketmq")
     node = SimpleNamespace(rocketmq_address=f"{LOOPBACK}:{port}")
 
     async with signing(node, key, namespace="") as client:

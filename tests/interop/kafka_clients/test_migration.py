@@ -18,13 +18,12 @@ from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 from bench.peers.servers import kafka
 from bench.peers.servers.java import java
-from server.local.commands import ROOT
 from server.local.process_cluster import ProcessCluster
 from tests.interop.kafka_clients.programs import mirror_jars, tool_jars
+from tests.manual.client_guides import moving_blocks
 
 pytestmark = pytest.mark.timeout(900)
 
-PAGE = ROOT / "docs/clients/kafka.md"
 WAIT_S = 240
 OUTAGE_S = 30
 """By default, MirrorMaker abandons its task after about ten seconds without a coordinator."""
@@ -32,7 +31,7 @@ TOPICS = {
     "orders": (3, {"retention.ms": "864000000", "message.timestamp.type": "LogAppendTime"}),
     "prices": (1, {"cleanup.policy": "compact", "max.message.bytes": "2000000"}),
 }
-COPY, CHECK, SWITCH, CLEAN = re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.S | re.M)
+COPY, CHECK, SWITCH, CLEAN = moving_blocks("kafka")
 QUORUMS = {"ensemble_size": "3", "write_quorum": "3", "ack_quorum": "2"}
 ORDERS = [("orders", index) for index in range(3)]
 PARTITIONS = [*ORDERS, ("prices", 0)]

@@ -13,7 +13,8 @@ from server.local.commands import ROOT
 def cookbook_app() -> Celery:
     """Return the app of the cookbook's page, for the brokers in `AMQP_URL`."""
     page = (ROOT / "docs/clients/rabbitmq.md").read_text()
-    exec(page.partition("```python\n")[2].partition("```")[0], names := {"__name__": "tasks"})
+    section = page.partition("\n### Celery\n")[2]
+    exec(section.partition("```python\n")[2].partition("```")[0], names := {"__name__": "tasks"})
     return names["app"]
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import os
-import re
 from base64 import b64encode
 from functools import partial
 from urllib.request import Request, urlopen
@@ -12,10 +11,10 @@ import pika
 
 from bench.peers.servers import run_tool
 from bench.peers.servers.rabbitmq import single_node
-from server.local.commands import ROOT
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client
 from tests.broker.service.administration.definitions import installation
+from tests.manual.client_guides import moving_blocks
 
 __all__ = ["made"]
 
@@ -65,8 +64,7 @@ async def test_clients_notice_no_move_in_either_direction(made, tmp_path):
 
 
 async def test_the_shovel_of_the_manual_forwards_the_backlog_and_later_retries(made, tmp_path):
-    page = (ROOT / "docs/clients/rabbitmq.md").read_text()
-    [shovel] = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
+    [shovel] = moving_blocks("rabbitmq")
 
     def switch(rabbit, url):
         management = f"http://guest:guest@127.0.0.1:{rabbit.http_port}"

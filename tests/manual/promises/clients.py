@@ -1,7 +1,7 @@
 """The promises of the guides for other systems' clients."""
 
 PROMISES = {
-    "clients/kafka.md": {
+    "reference/behaviour/kafka.md": {
         "a coordinator's death loses no commit": (
             "broker/protocols/kafka/groups::the_next_coordinator_has_the_commits_and_needs_no_rebalance"
         ),
@@ -20,11 +20,13 @@ PROMISES = {
             "broker/protocols/amqp/failures::a_dead_letter_waits_for_a_full_queue"
         ),
     },
-    "clients/mqtt.md": {
+    "reference/behaviour/mqtt.md": {
         "reaches the other side at least once": (
             "broker/protocols/mqtt/exchange::the_log_keeps_what_a_full_queue_refuses"
             " broker/protocols/mqtt/exchange::a_mandatory_message_is_kept_or_returned"
         ),
+    },
+    "clients/mqtt.md": {
         "gets each message with QoS 2 exactly once": (
             "chaos/mqtt_clients::nothing_is_lost_qos_2_is_not_repeated_and_wills_are_published"
         ),
