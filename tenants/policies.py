@@ -254,19 +254,26 @@ class TopicPolicies:
     ensemble_size: int = _setting(
         PolicyGroup.LEDGERS,
         3,
-        "Bookies over which a ledger is striped; fewer if fewer are writable.",
+        "How many bookies share a ledger. With `ensemble_size=4` and `write_quorum=2`, each entry"
+        " is stored on two of four bookies, and the pairs take turns. If fewer bookies are"
+        " writable, the ledger uses those.",
         minimum=1,
         maximum=MAX_COPIES,
         local=True,
     )
     write_quorum: int = _setting(
-        PolicyGroup.LEDGERS, 3, "Copies of every entry.", minimum=1, maximum=MAX_COPIES, local=True
+        PolicyGroup.LEDGERS,
+        3,
+        "How many bookies store a copy of each entry.",
+        minimum=1,
+        maximum=MAX_COPIES,
+        local=True,
     )
     ack_quorum: int = _setting(
         PolicyGroup.LEDGERS,
         2,
-        "Copies that must be durable before a publish is acknowledged; never lowered"
-        " automatically.",
+        "How many copies must be on disk before a publish is acknowledged. This number is never"
+        " lowered automatically.",
         minimum=1,
         maximum=MAX_COPIES,
         local=True,
@@ -290,17 +297,17 @@ class TopicPolicies:
     max_message_size_bytes: int = _setting(
         PolicyGroup.TOPICS,
         5 * MIB,
-        "Maximum size of a batch as transmitted, and of a message before compression. At most"
-        " 8 MiB apply until ten minutes after the last broker of release 0.3 has stopped. From then"
-        " on, queues accept 16 MiB from their exchanges unless it is set.",
+        "Maximum size of a batch as transmitted, and of a message before compression. If it is"
+        " not set, queues accept 16 MiB from their exchanges. Lower limits apply while older"
+        " brokers run; see the manual's page on upgrading.",
         minimum=KIB,
         maximum=MAX_MESSAGE_SIZE_BYTES,
     )
     max_ledger_bytes: int = _setting(
         PolicyGroup.LEDGERS,
         256 * MIB,
-        "Size at which a ledger is closed and the next one created; space is freed by"
-        " whole ledgers.",
+        "Size at which a ledger is closed and the next one created. Space is freed only by"
+        " deleting whole ledgers.",
         minimum=64 * KIB,
         maximum=1024 * 1024 * MIB,
     )
@@ -328,9 +335,9 @@ class TopicPolicies:
     roll_consumed_idle_ms: int = _setting(
         PolicyGroup.LEDGERS,
         20_000,
-        "An open ledger whose messages are all consumed is closed after this many"
-        " milliseconds without new messages, so that its space can be freed; below 1 MiB, after"
-        " fifteen times as long.",
+        "An open ledger whose messages are all consumed is closed after this many milliseconds"
+        " without new messages, so that its space can be freed. A ledger below 1 MiB waits fifteen"
+        " times as long.",
         minimum=100,
         maximum=366 * 24 * 3_600_000,
     )
@@ -361,24 +368,26 @@ class TopicPolicies:
     compaction_threshold_bytes: int = _setting(
         PolicyGroup.COMPACTION,
         0,
-        "A topic is compacted when it has this many uncompacted bytes, which retention does not"
-        " delete; 0 means only on request.",
+        "A topic is compacted when it has this many uncompacted bytes. Retention does not delete"
+        " uncompacted messages. 0 means that the topic is compacted only on request.",
         minimum=0,
         maximum=INT64_MAX,
     )
     compaction_dirty_percent: int = _setting(
         PolicyGroup.COMPACTION,
         0,
-        "A topic is compacted when this percentage of its bytes is uncompacted, and these have"
-        " reached `max_ledger_bytes` or `max_ledger_age_ms`; 0 means no such rule.",
+        "A topic is compacted when this percentage of its bytes is uncompacted. The uncompacted"
+        " part must also have reached `max_ledger_bytes` or `max_ledger_age_ms`. 0 turns this rule"
+        " off.",
         minimum=0,
         maximum=100,
     )
     compaction_max_lag_ms: int = _setting(
         PolicyGroup.COMPACTION,
         0,
-        "A topic is compacted when its oldest uncompacted message is this many milliseconds old,"
-        " and what compaction removes is then gone for every consumer; 0 means no limit.",
+        "A topic is compacted when its oldest uncompacted message is this many milliseconds old."
+        " With this policy, no consumer can read the messages that compaction has removed. 0 means"
+        " no limit.",
         minimum=0,
         maximum=MAX_LAG_MS,
     )
@@ -398,8 +407,8 @@ class TopicPolicies:
     tombstone_retention_ms: int = _setting(
         PolicyGroup.COMPACTION,
         24 * 3_600_000,
-        "Milliseconds for which a tombstone is kept after its first compaction, for readers that"
-        " are behind.",
+        "Milliseconds for which a tombstone is kept after its first compaction, so that readers"
+        " that are behind still see the deletion.",
         minimum=0,
         maximum=INT64_MAX // 2,
     )
@@ -442,21 +451,23 @@ class TopicPolicies:
     inactive_topic_mode: InactiveTopicMode = _setting(  # noqa: RUF009
         PolicyGroup.RETENTION,
         InactiveTopicMode.NO_SUBSCRIPTIONS,
-        "Whether an inactive topic must have no subscriptions, or is deleted with them.",
+        "Which inactive topics are deleted: only those without subscriptions, or also those whose"
+        " subscriptions have no backlog.",
         local=True,
     )
     expiry_suspended: bool = _setting(
         PolicyGroup.RETENTION,
         False,
-        "Whether retention, time to live, evicting backlog quotas and the expiry of topics,"
-        " subscriptions, queues, groups and MQTT sessions are suspended, such as after a restore.",
+        "Whether automatic deletion is suspended, for example after a restore. This stops"
+        " retention, time to live and evicting backlog quotas, and the expiry of topics,"
+        " subscriptions, queues, groups and MQTT sessions.",
         local=True,
     )
     clear_backlog_drops_delayed: bool = _setting(
         PolicyGroup.BACKLOG,
         False,
-        "Whether clearing a subscription's backlog also drops the delayed messages that wait at"
-        " that moment, for that subscription.",
+        "Whether clearing a subscription's backlog also drops the delayed messages that are not"
+        " due yet. Other subscriptions still get them.",
         local=True,
     )
     backlog_quota_bytes: int = _setting(
@@ -521,16 +532,16 @@ class TopicPolicies:
     primary_brokers: str = _setting(
         PolicyGroup.PLACEMENT,
         "",
-        "Ids of the brokers that serve the namespace, as comma-separated patterns: `gold-*`, or"
-        " `!gold-*` for all others; empty means all.",
+        "Ids of the brokers that serve the namespace, as comma-separated patterns. `gold-*`"
+        " selects the ids that match, and `!gold-*` selects all others. Empty means all brokers.",
         narrowest=Level.NAMESPACE,
         local=True,
     )
     secondary_brokers: str = _setting(
         PolicyGroup.PLACEMENT,
         "",
-        "The brokers that serve the namespace while no primary one can; if none of these can"
-        " either, any broker does.",
+        "The brokers that serve the namespace while no primary broker is available. If none of"
+        " these is available either, any broker serves it.",
         narrowest=Level.NAMESPACE,
         local=True,
     )
@@ -550,8 +561,9 @@ class TopicPolicies:
     deduplication: bool = _setting(
         PolicyGroup.TOPICS,
         True,
-        "Whether a batch that is sent again is recognised and stored only once. Only if this is"
-        " set do Pulsar's producers also have new messages dropped that repeat a sequence id.",
+        "Whether a batch that is sent again is recognised and stored only once. By default, a"
+        " Pulsar producer's message is dropped only if it is a retry. Set `deduplication=true`"
+        " explicitly to drop every message that reuses a sequence id.",
     )
     auto_create_subscriptions: bool = _setting(
         PolicyGroup.TOPICS,
@@ -575,16 +587,16 @@ class TopicPolicies:
     delayed_delivery_tick_ms: int = _setting(
         PolicyGroup.DELIVERY,
         1_000,
-        "The `tickTime` that Pulsar's tools see. A message is due at its own time, whatever"
-        " this is.",
+        "The `tickTime` that Pulsar's tools see. It has no effect on when a message is delivered.",
         minimum=0,
         maximum=INT64_MAX,
     )
     schema_compatibility: SchemaCompatibility = _setting(  # noqa: RUF009
         PolicyGroup.SCHEMAS,
         SchemaCompatibility.FULL,
-        "Whether a new schema must read the messages of the latest one (backward), be readable by"
-        " it (forward), or both (full); transitive means all earlier versions.",
+        "How a new schema is checked. With backward, it must be able to read messages of the"
+        " latest version. With forward, the latest version must be able to read its messages. Full"
+        " requires both. The transitive values check all earlier versions.",
     )
     schema_auto_update: bool = _setting(
         PolicyGroup.SCHEMAS,
@@ -652,15 +664,15 @@ class TopicPolicies:
     replication_clusters: str = _setting(
         PolicyGroup.REPLICATION,
         "",
-        "The clusters that get the topic's messages, separated by commas. Naming only this"
-        " cluster stops sending. A cluster that is not named still sends its messages, but"
-        " changes no subscription or policy of the others.",
+        "The clusters that get the topic's messages, separated by commas. To stop sending, name"
+        " only this cluster. A cluster that is left out still sends its own messages, but cannot"
+        " change the subscriptions or policies of the others.",
     )
     replication_topology: ReplicationTopology = _setting(  # noqa: RUF009
         PolicyGroup.REPLICATION,
         ReplicationTopology.MESH,
-        "In a mesh each cluster sends its own messages to all others; in"
-        " a ring it passes all messages to the next one in `replication_clusters`.",
+        "In a mesh, each cluster sends its own messages to all others. In a ring, each cluster"
+        " passes all messages to the next one in `replication_clusters`.",
     )
     replication_start: ReplicationStart = _setting(  # noqa: RUF009
         PolicyGroup.REPLICATION,
@@ -684,14 +696,15 @@ class TopicPolicies:
     active_cluster: str = _setting(
         PolicyGroup.REPLICATION,
         "",
-        "The only one of `replication_clusters` that accepts producers; empty means all. A"
-        " failover changes it.",
+        "The cluster among `replication_clusters` that accepts producers. Empty means that all of"
+        " them do. A failover changes this policy.",
         narrowest=Level.NAMESPACE,
     )
     failover_pending: bool = _setting(
         PolicyGroup.REPLICATION,
         False,
-        "Set during a planned failover: `active_cluster` does not accept producers yet.",
+        "Whether a planned failover is under way. While it is, `active_cluster` does not accept"
+        " producers yet.",
         narrowest=Level.NAMESPACE,
     )
     priority_dispatch: bool = _setting(
@@ -729,8 +742,8 @@ class TopicPolicies:
     rocketmq_group_order: str = _setting(
         PolicyGroup.PROTOCOLS,
         "",
-        "The order of RocketMQ's consumer groups, such as `archive:none,pay-*:fifo`. Other groups"
-        " have `key`: one message per key at a time.",
+        "The order of RocketMQ's consumer groups, such as `archive:none,pay-*:fifo`. A group that"
+        " is not listed has the order `key`, and gets one message per key at a time.",
         narrowest=Level.NAMESPACE,
     )
     rocketmq_group_start: str = _setting(

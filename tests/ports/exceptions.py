@@ -76,8 +76,9 @@ ROWS = (
     Row(
         (KAFKA,),
         ("a backlog quota counts what a consumer has not acknowledged",),
-        "A group's offset is not a subscription, so its lag is no backlog. Limit it with a"
-        " retention.",
+        "A group's lag counts for the quota only if the topic has no retention and the quota"
+        " does not evict, because only then does the group keep its records. A consumer that has"
+        " not committed an offset does not count.",
     ),
     Row(
         (KAFKA,),
