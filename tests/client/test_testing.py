@@ -118,7 +118,8 @@ def test_the_order_service_passes_its_tests_outside_the_checkout(tmp_path):
 @pytest.mark.parametrize("options", [[], ["--preload"]])
 def test_the_cookbooks_django_program_publishes_under_gunicorn(tmp_path, url, options):
     page = (REPOSITORY / "docs/cookbook/connecting.md").read_text()
-    (tmp_path / "comments.py").write_text(re.findall(r"```python\n(.*?)```", page, re.S)[1])
+    [program] = [one for one in re.findall(r"```python\n(.*?)```", page, re.S) if "django" in one]
+    (tmp_path / "comments.py").write_text(program)
 
     def post(number):
         address = f"http://localhost:{listener.getsockname()[1]}/comments"

@@ -9,24 +9,17 @@ PROMISES = {
         "a consumer that never acknowledges stops at its limit": (
             "broker/topic/dispatch/unacknowledged_bounds::a_consumer_holds_no_more_than_it_may"
         ),
-        "a message that is not acknowledged is delivered again after any crash": f"{ACKNOWLEDGED}"
-        " features/at_least_once::every_message_is_seen_although_everything_is_killed",
-        "No repetition while you have a message": (
-            "manual/consuming::a_consumer_does_not_get_again_what_it_has"
+        "a message that is not acknowledged is delivered again after any crash": (
+            f"{ACKNOWLEDGED}"
+            " features/at_least_once::every_message_is_seen_although_everything_is_killed"
         ),
         "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message",
-        "are consumed from their first message": (
-            "broker/cluster/catalog/topic_subscriptions::a_pattern_takes_topics_created_while_it_was_stopped"
-        ),
-        "one message always fits": PULLED,
-    },
-    "cookbook/administration.md": {
-        "A member that never returns keeps its backlog": MEMBER_AWAY,
     },
     "cookbook/dead_letters.md": {
-        "acknowledges the original only once the copy is as durable": COPIED_ONCE,
+        "acknowledges the original only once the copy is durable": COPIED_ONCE,
         "Dead letters stay until they are redriven": (
-            "broker/topic/forwarding/kept_dead_letters::only_a_limit_of_their_own_topic_discards_dead_letters"
+            "broker/topic/forwarding/kept_dead_letters::"
+            "only_a_limit_of_their_own_topic_discards_dead_letters"
         ),
         "If you will never redrive": (
             "manual/dead_letters::a_deleted_redrive_subscription_is_not_created_again"
@@ -36,18 +29,13 @@ PROMISES = {
             " broker/topic/forwarding/forwarding_faults::"
             "every_redriven_message_arrives_once_and_in_order"
         ),
-        "No message is lost.": COPIED_ONCE,
-        "No message is copied twice": (
-            f"{COPIED_ONCE}"
-            " broker/topic/forwarding/forwarding_faults::"
-            "every_dead_letter_arrives_once_and_in_order"
-        ),
+        "so no message is lost": COPIED_ONCE,
     },
     "cookbook/filters.md": {
         "unwanted messages never cross the network": (
             "broker/topic/dispatch/filters::only_matching_messages_cross_over_with_their_ids"
         ),
-        "this subscription never gets the message": (
+        "This subscription never gets the message": (
             "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter"
         ),
     },
@@ -55,21 +43,43 @@ PROMISES = {
         "so it never expires before": (
             "manual/consuming::a_delayed_message_does_not_expire_before_it_is_due"
         ),
-        "never decreases within a partition": (
-            "broker/topic/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer"
-        ),
+    },
+    "cookbook/subscriptions.md": {
+        "keeps the backlog of a member that never returns": MEMBER_AWAY,
     },
     "cookbook/workers.md": {
         "reaches its consumers exactly once": (
             "client/worker/kills::"
             "only_exactly_once_repeats_no_result_when_workers_and_brokers_are_killed"
         ),
-        "unless it runs [exactly once]": NO_PROMISE,
         "## Exactly once": NO_PROMISE,
     },
-    "cookbook/subscriptions.md": {
+    "reference/behaviour/consuming.md": {
+        "does not repeat the messages that your program is still processing": (
+            "manual/consuming::a_consumer_does_not_get_again_what_it_has"
+        ),
+        "are consumed from their first message": (
+            "broker/cluster/catalog/topic_subscriptions::"
+            "a_pattern_takes_topics_created_while_it_was_stopped"
+        ),
+        "one message always fits": PULLED,
+    },
+    "reference/behaviour/dead_letters.md": {
+        "No message is copied twice": (
+            f"{COPIED_ONCE}"
+            " broker/topic/forwarding/forwarding_faults::"
+            "every_dead_letter_arrives_once_and_in_order"
+        ),
+    },
+    "reference/behaviour/retention.md": {
+        "never decreases within a partition": (
+            "broker/topic/subscriptions/expiry::a_clock_that_goes_back_lets_messages_live_longer"
+        ),
+    },
+    "reference/behaviour/subscriptions.md": {
         "no message is processed twice without need": (
-            "broker/topic/dispatch/failover_subscriptions::a_join_that_moves_a_partition_waits_for_what_is_out"
+            "broker/topic/dispatch/failover_subscriptions::"
+            "a_join_that_moves_a_partition_waits_for_what_is_out"
         ),
         "never more than they asked for": (
             f"{PULLED}"
@@ -78,12 +88,15 @@ PROMISES = {
         "two keys never wait for each other because of equal hashes": (
             "manual/consuming::a_key_does_not_wait_for_another_with_the_same_hash"
         ),
-        "Reconnecting changes no option": "broker/cluster/catalog/topic_subscriptions::"
-        "a_worker_that_reconnects_first_keeps_the_policy_of_another",
-        "a member that never returns is kept": MEMBER_AWAY,
-        "two consumers never work at the same time": "broker/cluster/ownership/ownership::"
-        "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
-        " broker/cluster/ownership/ownership::"
-        "a_suspended_session_stops_exclusive_dispatch_after_two_thirds",
+        "Reconnecting changes no option": (
+            "broker/cluster/catalog/topic_subscriptions::"
+            "a_worker_that_reconnects_first_keeps_the_policy_of_another"
+        ),
+        "two consumers never work at the same time": (
+            "broker/cluster/ownership/ownership::"
+            "after_a_silent_owner_exclusive_dispatch_waits_and_publishing_does_not"
+            " broker/cluster/ownership/ownership::"
+            "a_suspended_session_stops_exclusive_dispatch_after_two_thirds"
+        ),
     },
 }
