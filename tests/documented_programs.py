@@ -16,8 +16,10 @@ from tests.server.standalone import Standalone
 REPOSITORY = Path(__file__).resolve().parent.parent
 URL_IN_README = "magnetar://127.0.0.1:6650"
 READMES = "".join((REPOSITORY / name).read_text() for name in ("README.md", "client/README.md"))
-THREE_CLIENTS, *EXAMPLES = re.findall(r"^```python\n(.*?)^```", READMES, re.S | re.M)
-"""The README's first program, and those that use the SDK."""
+_PROGRAMS = re.findall(r"^```python\n(.*?)^```", READMES, re.S | re.M)
+[THREE_CLIENTS] = [program for program in _PROGRAMS if "import pika" in program]
+EXAMPLES = [program for program in _PROGRAMS if program != THREE_CLIENTS]
+"""The programs that use the SDK."""
 THREE_CLIENTS_PRINT = re.findall(r"^print\(.*# (.*)", THREE_CLIENTS, re.M)
 LIMIT_S = 60
 
@@ -47,7 +49,7 @@ def url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 
 def three_clients_with(variables: Mapping[str, str]) -> str:
-    """Return the README's first program, with the ports of `variables_of` for the usual ones."""
+    """Return `THREE_CLIENTS` with the ports of `variables_of` for the usual ones."""
     ports = {"5672": "AMQP_URL", "1883": "MQTT_PORT", "9092": "KAFKA_SERVERS"}
     program, count = re.subn(
         "|".join(ports), lambda usual: variables[ports[usual[0]]].rpartition(":")[2], THREE_CLIENTS

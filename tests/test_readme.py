@@ -19,6 +19,7 @@ from tests.documented_programs import (
     three_clients_with,
     url,
 )
+from tests.programs import needs
 from tests.server.network_namespace import inside_namespace
 from tests.server.processes import discard_log, magnetar, process, wait_until_ready
 
@@ -37,7 +38,7 @@ def test_what_mqtt_publishes_is_read_by_kafka_and_rabbitmq_in_each_run(url: str)
         assert run(sys.executable, "-c", program, url=url).splitlines() == THREE_CLIENTS_PRINT
 
 
-def test_the_first_command_opens_the_ports_of_the_first_program(tmp_path: Path) -> None:
+def test_the_standalone_command_opens_the_ports_of_the_three_clients(tmp_path: Path) -> None:
     (command,) = re.findall(r"^    magnetar (standalone .*)", READMES, re.M)
     arguments = command.replace("/tmp/magnetar", str(tmp_path / "data")).split()
 
@@ -49,16 +50,17 @@ def test_the_first_command_opens_the_ports_of_the_first_program(tmp_path: Path) 
     assert printed.splitlines() == THREE_CLIENTS_PRINT
 
 
-def test_the_quick_start_prints_what_each_sample_has_sent(url: str) -> None:
-    shell = re.findall(r"^Magnetar also has clients.*\n\n((?:    .*\n)+)", READMES, re.M)[0]
-    activate = f'PATH="{Path(sys.executable).parent}:$PATH"\n'
+def test_the_sdk_example_prints_what_it_has_sent(url: str) -> None:
+    assert run_python(EXAMPLES[0], url) == "b'hello'\n"
 
-    assert run("bash", "-ec", activate + shell, url=url).splitlines()[-3:] == [
-        "one",
-        "two",
-        "three",
-    ]
-    assert run_python(EXAMPLES[0], url).startswith("b'hello' ")
+
+@needs("curl")
+def test_the_rest_example_prints_the_grant(url: str) -> None:
+    [shell] = re.findall(r"^(    api\(\) .*\n(?:    .*\n)+)", READMES, re.M)
+    address = os.environ["SCHEMA_REGISTRY_URL"].split("/")[2]
+    script = "export MAGNETAR_TOKEN=any no_proxy=*\n" + shell.replace("127.0.0.1:8080", address)
+
+    assert run("bash", "-ec", script, url=url) == shell.rpartition("# ")[2].strip()
 
 
 @pytest.mark.parametrize("example", EXAMPLES[1:], ids=range(1, len(EXAMPLES)))

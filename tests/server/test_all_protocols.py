@@ -82,7 +82,8 @@ def test_a_port_in_use_is_named_with_its_option(inside, tmp_path: Path, folder_e
     assert data.exists() is folder_exists
 
 
-def test_the_readme_lists_the_usual_ports() -> None:
-    listed = re.findall(r"\| `--(\w+)-port (\d+)` \|", (REPOSITORY / "README.md").read_text())
+def test_the_manual_lists_the_usual_ports() -> None:
+    page = (REPOSITORY / "docs/clients/README.md").read_text()
+    listed = re.findall(r"\| `--(\w+)-port (\d+)` \|", page)
 
     assert {protocol: int(port) for protocol, port in listed} == USUAL_PORTS

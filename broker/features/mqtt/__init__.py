@@ -2,7 +2,7 @@
 
     publish ─▶ Intake ─▶ the log ─▶ Routing ─▶ a session's queue ─▶ Delivery ─▶ the client's broker
 
-An MQTT topic is the key of a message. docs/adr/0064-mqtt-sessions-live-at-one-owner.md gives the
+An MQTT topic is the key of a message. docs/adr/mqtt.md#mqtt-topics-are-keys-in-one-log gives the
 reasons.
 
 - `reasons`: MQTT 5's reason codes. `events_pb2` has what brokers send to the owner, and get back.

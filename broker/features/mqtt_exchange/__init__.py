@@ -3,7 +3,7 @@
     an MQTT client's message ─▶ the log ─▶ Forwarder ─▶ the queues that amq.topic routes to
     a message for amq.topic ─▶ the publisher's broker ─▶ ExchangeSession ─▶ the log
 
-docs/adr/0089-mqtt-joins-amq-topic-through-its-log.md gives the reasons.
+docs/adr/mqtt.md#mqtt-joins-amqtopic-through-its-log gives the reasons.
 
 - `feature`: plugs both directions into the topic.
 - `forwarder`: reads the log from a stored position, and copies messages to their queues.

@@ -2,7 +2,7 @@
 
 A *queue* is a topic with the shared subscription `queue`, and with rules. Clients of any broker
 reach it through a *link*, which is a stream between their broker and the owner.
-docs/adr/0063-brokers-route-by-a-leased-topology.md gives the reasons.
+docs/adr/rabbitmq.md#brokers-route-by-a-leased-copy-of-the-topology gives the reasons.
 
 - `requests`: authorizes the requests of clients, at any broker.
 - `feature`: plugs a queue, or a namespace's topology, into a topic.

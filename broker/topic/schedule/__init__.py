@@ -13,7 +13,7 @@ A log entry of fired messages also contains the sort key reached. One write ther
 appends the messages and records the progress.
 
 Pending messages are stored as in an LSM tree: first in a memtable, then in sorted runs on the
-bookies. docs/adr/0022-delayed-messages-are-sorted-runs.md gives the reasons.
+bookies. docs/adr/delayed_messages.md#messages-wait-outside-the-log gives the reasons.
 
 - `core`: decides which messages fire next, without doing I/O.
 - `schedule`: does the I/O and runs the timers for `core`.

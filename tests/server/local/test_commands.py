@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from server.local.commands import ROOT, magnetar
+from server.local.commands import magnetar
 from tests.zookeeper_server import OWN_JARS, missing_for_zookeeper
 
 FREE_PORTS = "--port=0 --http-port=0"
@@ -42,10 +42,18 @@ def processes_in(folder: Path) -> list[str]:
 
 
 @pytest.mark.slow
-def test_the_manual_keeps_messages_across_kills_and_a_stop(home, monkeypatch):
-    page = (ROOT / "docs/tutorials/local_cluster.md").read_text()
-    [block] = re.findall(r"^```sh\n(.*?)^```", page, re.S | re.M)
-    script = block.replace("local start", f"local start {FREE_PORTS}")
+def test_a_cluster_keeps_its_messages_and_addresses_across_kills_and_a_stop(home, monkeypatch):
+    script = f"""
+        magnetar local start {FREE_PORTS}
+        magnetar produce orders -m first
+        magnetar local add bookie
+        magnetar local kill broker-1 bookie-1
+        magnetar produce orders -m second
+        magnetar local stop
+        magnetar local start {FREE_PORTS}
+        magnetar read orders
+        magnetar local purge --yes
+    """
     monkeypatch.setenv("ZOOKEEPER_JARS", str(OWN_JARS))
     function = f'magnetar() {{ "{sys.executable}" -m magnetar "$@"; }}\n'
 

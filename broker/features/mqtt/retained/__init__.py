@@ -1,6 +1,6 @@
 """A topic's retained MQTT messages, and how subscriptions read them (T8).
 
-docs/adr/0087-retained-messages-are-sorted-runs.md gives the reasons.
+docs/adr/mqtt.md#retained-messages-are-sorted-on-the-bookies gives the reasons.
 
 - `keys`: the sort order of MQTT topics, and a filter as a search in that order.
 - `runs`: the format of a run, which is a ledger of messages in that order.
