@@ -69,6 +69,9 @@ PROMISES = {
         ),
     },
     "reference/behaviour/producers.md": {
+        "The broker stores the message only if it is missing": (
+            "client/sending/repeated_sends::a_send_that_timed_out_is_repeated_with_its_sequence_id"
+        ),
         "These topics are never partitioned": UNPARTITIONED,
         "`send_timeout_millis` applies to its messages": (
             "broker/topic/publishing/access_modes::a_shared_producer_waits_out_an_exclusive_one"
