@@ -174,6 +174,11 @@ class SimProducer(Client):
         assert core is not None
         stream.send(messages.OpenProducer(self.world.topic, self.name, core.producer_epoch, relay))
         opened = await stream.receive(OPEN_TIMEOUT_S)
+        if opened.last_sequence_id < core.last_sequence_id:
+            self.world.violations.append(
+                f"I6 {self.name}/{core.last_sequence_id} is stored, but the owner remembers only"
+                f" {opened.last_sequence_id}"
+            )
         core.opened(opened.name, opened.epoch, opened.last_sequence_id, opened.max_message_bytes)
         if self._feeding is None:
             self._feeding = asyncio.ensure_future(self._feed())
