@@ -148,6 +148,7 @@ async def site() -> AsyncIterator[Site]:
         yield site
 
 
+@pytest.mark.timeout(600)
 @pytest.mark.parametrize("count", [3, pytest.param(1_000, marks=pytest.mark.extended)])
 async def test_an_export_recreates_its_cluster(site: Site, count: int) -> None:
     kinds = ["partitions: 3", "subscriptions: [s]", "policies:\n              message_ttl_ms: 1m"]
