@@ -132,7 +132,8 @@ class BookieClientLimits:
         0.01,
         60,
         "How long an idle connection may take to respond to its next request before it is"
-        " replaced.",
+        " replaced. After a longer stall of this process, pending requests also get this much more"
+        " time.",
     )
     backoff_min_s: float = setting(
         0.05, 0.001, 60, "Initial delay before reconnecting to a bookie. Doubles with each failure."
