@@ -156,7 +156,10 @@ async def redeliver(session: Session, name: str) -> None:
     subscription = session.subscriptions.get(name)
     if subscription and len(subscription.consumers) == 1 and subscription.kind != "Key_Shared":
         subscription.has_failures |= subscription.kind == "Shared"
-        await subscription.consumers[0].redeliverUnacknowledgedMessages()
+        # A consumer of all partitions forgets its chunk ids after it has sent the request. If the
+        # broker responds before that, the client acknowledges only the last chunk of a message.
+        for part in await session.java.partsOf(subscription.consumers[0]):
+            await part.redeliverUnacknowledgedMessages()
         await subscription.consumers[0].getLastMessageIds()  # the request has no response
         subscription.held.clear()
 
