@@ -72,7 +72,9 @@ class AnyBroker:
         may_repeat = True
         try:
             async with connections.any_broker(listed) as (address, channel):
-                may_repeat = METHODS[method].is_repeatable
+                if not METHODS[method].is_repeatable:
+                    await connections.reconnect_if_lost(channel, address)
+                    may_repeat = False
                 timeout_s = attempts.limit_s(connections.settings.operation_timeout_s)
                 reply = connections.call_on(
                     channel, address, f"/{SERVICE}/{method}", frame, timeout_s

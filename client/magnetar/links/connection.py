@@ -972,6 +972,14 @@ class Connections:
             self._cluster_ids.pop(channel, None)
             await self._verifying.join(channel, partial(self._hello, channel, address))
 
+    async def reconnect_if_lost(self, channel: grpc.aio.Channel, address: str) -> None:
+        """Connect a channel that has no connection. Raises the same errors as `reach`.
+
+        A request would connect it too, but its error would not say whether it was sent.
+        """
+        if not is_ready(channel):
+            await self._verifying.join(channel, partial(self._hello, channel, address))
+
     async def _channel_to(self, address: str) -> grpc.aio.Channel:
         known = self._channels.known(address)
         if known is not None:
