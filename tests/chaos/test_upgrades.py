@@ -78,7 +78,7 @@ def with_short_wait(folder: Path) -> dict[str, str]:
     return {"PYTHONPATH": f"{folder}:{tree_environment()['PYTHONPATH']}"}
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.3.0", "0.2.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.4.0", "0.3.0", "0.2.0"])
 def test_clients_continue_through_an_upgrade_and_the_way_back(
     tmp_path, caplog, monkeypatch, release
 ):
@@ -128,7 +128,7 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
 
         wait_for_progress()
         replace_each(tree_environment(), magnetar.__version__)
-        if release != "0.4.0":  # which has this policy; going back shows that the formats wait
+        if release < "0.4.0":  # later ones have this policy; going back shows that the formats wait
             assert has_old_formats()
         replace_each(older, release)
         replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)

@@ -16,7 +16,7 @@ __all__ = ["url"]
 @pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_each_program_still_runs(url, tmp_path):
-    releases.extract(releases.COMMITS["0.4.0"], tmp_path, "docs/cookbook")
+    releases.extract(releases.COMMITS["0.5.0"], tmp_path, "docs/cookbook")
     programs = {
         tmp_path / f"{page.stem}_{number}.py": program
         for page in sorted(tmp_path.glob("docs/cookbook/*.md"))

@@ -19,7 +19,12 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.parametrize(
         ("revision", "version"),
-        [("01a0faf", "0.2.0"), ("946a2738", "0.3.0.dev0"), ("7faedef1", "0.4.0")],
+        [
+            ("01a0faf", "0.2.0"),
+            ("946a2738", "0.3.0.dev0"),
+            ("7faedef1", "0.4.0"),
+            ("21ef4c90", "0.5.0"),
+        ],
     ),
 ]
 

@@ -18,7 +18,7 @@ from magnetar.cli.server_packages import SERVER_PACKAGES
 from server.local.commands import ROOT
 from server.local.process_cluster import ProcessCluster
 
-LAST_RELEASE: Final = ("0.4.0", "7faedef1")
+LAST_RELEASE: Final = ("0.5.0", "21ef4c90")
 WITH_CLIENT: Final = {
     "magnetar": "",
     "kafka": " with Kafka's client",

@@ -13,7 +13,7 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "7faedef18b883db3b09e9b6d35ffecd684f10718"
+RELEASE: Final = "21ef4c90fc6d7c17ee43b28ec94ccd729c11ab2d"
 """The previous release, 0.3.0."""
 
 
