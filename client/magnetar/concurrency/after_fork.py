@@ -25,8 +25,9 @@ from weakref import WeakSet
 
 from magnetar.errors import NotSupported
 
+_LIBRARY: Final = "grpc._cython.cygrpc"
 _HANDLERS: Final = "GRPC_ENABLE_FORK_SUPPORT"
-"""The environment variable that enables gRPC's fork handlers. gRPC reads it on import."""
+"""The environment variable that enables gRPC's fork handlers. gRPC reads it only once."""
 
 
 @contextmanager
@@ -42,10 +43,23 @@ def _without_handlers() -> Iterator[None]:
         del os.environ[_HANDLERS]
 
 
+def _read_settings() -> None:
+    """Make gRPC's native library read the environment now.
+
+    Some versions read it on import, and others when they first start. A completion queue starts
+    the library. Freeing it stops the library again, so no thread is left.
+    """
+    if library := sys.modules.get(_LIBRARY):
+        library.CompletionQueue()
+
+
+_was_imported = "grpc" in sys.modules
 with _without_handlers():
     import grpc as grpc
 
-_LIBRARY: Final = "grpc._cython.cygrpc"
+    if not _was_imported:
+        _read_settings()
+
 _FILE: Final[str] = getattr(sys.modules.get(_LIBRARY), "__file__", None) or ""
 
 _used = _stale = False
@@ -126,6 +140,8 @@ def _loaded_again() -> Any:
         try:
             with _without_handlers():
                 import grpc as again
+
+                _read_settings()
         finally:
             sys.meta_path.remove(finder)
             for name in list(filter(_is_grpc, sys.modules)):

@@ -151,11 +151,35 @@ for is_enabled in (True, False):
     assert os.wait()[1] == 0 and gc.isenabled() == is_enabled
     gc.disable()
 """
+THREADS = """
+def count_threads():
+    return len(os.listdir("/proc/self/task"))
+
+def idle():
+    assert count_threads() == 1, "gRPC's fork handlers have started threads"
+
+def child():
+    with magnetar.sync.Client() as client, client.create_producer("jobs"):
+        for _ in range(5):
+            in_child(idle)
+
+assert count_threads() == 1 and "GRPC_ENABLE_FORK_SUPPORT" not in os.environ
+child()
+in_child(child)
+"""
 
 
 def test_no_fork_handler_collects_the_parents_garbage() -> None:
     """Freeing a closed channel in the child would wait forever for gRPC's threads."""
     run(EARLIER_HANDLER, "")
+
+
+@pytest.mark.extended
+def test_the_fork_handlers_of_grpc_do_not_run(url: str, monkeypatch) -> None:
+    """They crash only some children, but they start threads in all."""
+    monkeypatch.delenv("GRPC_ENABLE_FORK_SUPPORT", raising=False)
+
+    run(FORK + THREADS, url)
 
 
 def _published(url: str) -> set[str]:
