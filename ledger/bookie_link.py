@@ -53,6 +53,7 @@ from ledger.wire import (
     peek,
     without_state_flag,
 )
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
@@ -299,7 +300,7 @@ class BookieLink:
             return
         self._link = link
         link.send(handshake.hello())
-        async with asyncio.timeout(timeout_s):
+        async with timeout_after(timeout_s):
             await opened
         if connection == self._connection:  # it may have been lost in the same turn of the loop
             self._ready(handshake)

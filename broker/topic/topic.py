@@ -63,6 +63,7 @@ from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from ledger.offload.waiting import limited_wait
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     ConnectionFailed,
@@ -679,7 +680,7 @@ class Topic:
         self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
-            async with asyncio.timeout(self._limits.drain_timeout_s):
+            async with timeout_after(self._limits.drain_timeout_s):
                 for subscription in self.subscriptions():
                     subscription.dispatcher.paused = True
                 await all_done(subscription.flushed() for subscription in self.subscriptions())

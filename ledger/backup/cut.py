@@ -7,7 +7,6 @@ state that a power failure of the whole cluster could have left.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ from typing import Final
 from ledger.backup.mirror import AT_ONCE, Mirror
 from ledger.backup.participant import CutLost, CutRequest, CutResponse, CutStep
 from ledger.driver import LedgerStore
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done, for_each
 from magnetar.errors import ConnectionFailed, LedgerNotFound, MagnetarError, NotSupported
 from magnetar.ids import LedgerId
@@ -225,7 +225,7 @@ class Cutter:
 
         async def ask(broker: BrokerRegistration) -> None:
             try:
-                async with asyncio.timeout(timeout_s):
+                async with timeout_after(timeout_s):
                     responses[broker.incarnation] = await self._send(broker, request)
             except (MagnetarError, TimeoutError) as error:
                 reason = str(error) or f"it did not respond in {timeout_s:g} s"

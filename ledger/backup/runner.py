@@ -24,6 +24,7 @@ from ledger.offload.limits import OffloadLimits
 from ledger.offload.store import OffloadStore
 from ledger.repair.throttle import Throttle
 from magnetar.admin.backups import check_keep
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyClosed,
@@ -243,7 +244,7 @@ class _Job:
     async def _cancellable(self) -> AsyncIterator[None]:
         """Let `_report` interrupt the block, which then raises _Cancelled."""
         try:
-            async with asyncio.timeout(None) as scope:
+            async with timeout_after(None) as scope:
                 self._cancellation = scope
                 yield
         except TimeoutError:

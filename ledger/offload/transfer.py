@@ -18,6 +18,7 @@ from ledger.offload.layout import (
     decode_index,
     tail_bytes,
 )
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.ids import EntryId
 from serverlib.runtime.object_store import (
     PARTS_IN_FLIGHT,
@@ -51,7 +52,7 @@ async def unpaced(_size_bytes: int) -> None:
 async def within(timeout_s: float, store: ObjectStore) -> AsyncIterator[asyncio.Timeout]:
     """Raise ObjectStoreError if the block takes longer."""
     try:
-        async with asyncio.timeout(timeout_s) as timeout:
+        async with timeout_after(timeout_s) as timeout:
             yield timeout
     except TimeoutError:
         raise ObjectStoreError(f"{store.location} did not respond in {timeout_s:g} s") from None

@@ -16,6 +16,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from ledger.offload.cache import ReadCache, Wanted
 from ledger.offload.failures import OFFLOADED_LEDGER
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EntryUnknown
 from magnetar.runtime.clock import Clock
 
@@ -88,7 +89,7 @@ async def _get_unless_late(wait_s: float, cache: ReadCache, wanted: Wanted[_Valu
 
 async def _get_within(wait_s: float, cache: ReadCache, wanted: Wanted[_Value]) -> _Value:
     try:
-        async with asyncio.timeout(wait_s):
+        async with timeout_after(wait_s):
             return await cache.get(wanted)
     except TimeoutError:
         raise StoreUnavailable(

@@ -16,6 +16,7 @@ from broker.settings import AuthenticationLimits, OidcSettings
 from magnetar.authentication import AuthenticationToken
 from magnetar.concurrency.real_threads import in_thread
 from magnetar.concurrency.shielded import shield
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.clock import Clock
@@ -83,7 +84,8 @@ class OidcProvider:
     async def identify(self, credentials: Credentials) -> Identity:
         if self._keys and self._clock.monotonic_s() >= self._began_s + self._limits.jwks_refresh_s:
             try:
-                await asyncio.wait_for(self._refresh(), self._limits.timeout_s / 2)
+                async with timeout_after(self._limits.timeout_s / 2):
+                    await self._refresh()
             except (TimeoutError, MagnetarError) as error:
                 _log.warning("keeping the last keys of %s: %r", self._issuer, error)
         with suppress(WrongKey):

@@ -17,6 +17,7 @@ from broker.cluster.ownership.ownership import Ownership
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.topic.replication.replica import Site
 from broker.topic.replication.routes import routes_of
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
@@ -70,7 +71,7 @@ class ReplicationScanner:
             except MagnetarError as error:
                 _log.info("scanning for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
+                async with timeout_after(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
 
     async def scan(self) -> None:

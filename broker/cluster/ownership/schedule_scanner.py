@@ -20,6 +20,7 @@ from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.settings import BrokerLimits
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -103,7 +104,7 @@ class ScheduleScanner:
             except Exception:
                 _log.exception("checking delayed messages of unloaded topics failed")
             try:
-                async with asyncio.timeout(self._limits.schedule_scan_interval_s):
+                async with timeout_after(self._limits.schedule_scan_interval_s):
                     await self._soon.wait()
             except TimeoutError:
                 continue

@@ -7,7 +7,6 @@ an owner does not respond. Those that name an exchange or a queue may raise Reso
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -66,6 +65,7 @@ from broker.features.queues.routing.values import (
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
 from magnetar.admin.topic_values import TopicStats
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -117,7 +117,7 @@ class ExchangeRequests:
         """Limit the time of requests to owners, and report a deleted queue as not found."""
         self._context.membership.check_serving()
         try:
-            async with asyncio.timeout(self._timeout_s):
+            async with timeout_after(self._timeout_s):
                 yield
         except TimeoutError:
             raise OperationTimeout(
@@ -167,7 +167,7 @@ class ExchangeRequests:
     async def _queue_of(self, topic: TopicName) -> Queue | None:
         namespace = f"{topic.tenant}/{topic.namespace}"
         try:
-            async with asyncio.timeout(FIND_TIMEOUT_S):
+            async with timeout_after(FIND_TIMEOUT_S):
                 queues = (await self._declared(namespace)).queues
         except TimeoutError:
             raise ConnectionFailed(

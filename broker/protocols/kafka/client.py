@@ -25,6 +25,7 @@ from broker.protocols.kafka.messages.groups import JoinGroupRequest
 from broker.service.administration.requests import AdministrationApi, AuditEntry
 from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
@@ -213,6 +214,6 @@ async def concurrently(
 
     if results:
         with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
+            async with timeout_after(timeout_s):
                 await all_done(run() for _ in range(min(len(results), MAX_CONCURRENT)))
     return results

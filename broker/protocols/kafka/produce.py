@@ -40,6 +40,7 @@ from broker.topic.publishing.strict_ids import (
     predates_restore,
     strict_range,
 )
+from magnetar.concurrency.timeouts import timeout_after, timeout_at
 from magnetar.entry import EntryHeader, with_transaction
 from magnetar.entry.kafka import COMPRESSION, TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (
@@ -147,7 +148,8 @@ class Producers:
         for batch in batches:  # the client may disconnect now, which would drop held batches
             if (producer := self.open.get(batch.key)) is not None and producer.session.held:
                 with suppress(*FAILURES):
-                    await asyncio.wait_for(producer.session.ready(), MAX_HOLD_S)
+                    async with timeout_after(MAX_HOLD_S):
+                        await producer.session.ready()
         for result in (one for topic in response.topics for one in topic.partitions):
             if result.error:  # closing the connection makes the client refresh its metadata
                 raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
@@ -285,7 +287,7 @@ class Producers:
         session.has_turn = True  # the request has waited for the memory budget as a whole
         if is_congested := session.congested:
             with suppress(TimeoutError):
-                async with asyncio.timeout_at(deadline_s):
+                async with timeout_at(deadline_s):
                     await session.ready()
             is_congested = session.congested
         if session.closed or is_congested or (is_far_in_debt and session.rate_debt_s):

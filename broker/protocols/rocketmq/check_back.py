@@ -6,7 +6,6 @@ another producer in each round, because a producer without a checker never respo
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from itertools import count
 from typing import Final
@@ -20,6 +19,7 @@ from broker.protocols.rocketmq.conversion import ID, incoming
 from broker.protocols.rocketmq.errors import OK
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import WRITE_TIMEOUT_S, Stream, Telemetry
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
@@ -95,7 +95,7 @@ class CheckBack:
         )
         command = pb.TelemetryCommand(status=OK, recover_orphaned_transaction_command=question)
         try:
-            async with asyncio.timeout(WRITE_TIMEOUT_S if stream in self._telemetry.streams else 0):
+            async with timeout_after(WRITE_TIMEOUT_S if stream in self._telemetry.streams else 0):
                 await stream.outbox.put(command)
         except TimeoutError:  # it is left out for the rest of the round
             streams.remove(stream)

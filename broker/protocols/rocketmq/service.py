@@ -25,6 +25,7 @@ from broker.protocols.rocketmq.renewals import Renewals
 from broker.protocols.rocketmq.routes import Routes
 from broker.protocols.rocketmq.telemetry import Telemetry
 from magnetar.concurrency.soft_limit import SoftLimit
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 
 SERVICE: Final = "apache.rocketmq.v2.MessagingService"
@@ -118,7 +119,7 @@ class Service:
         error instead of the response.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
+            async with timeout_after(self._broker.settings.gateway.timeout_s):
                 await context.read()
 
     def _unary(
@@ -130,7 +131,7 @@ class Service:
         return method
 
     async def _request(self, kind: type[Request], context: Any) -> Request:
-        async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
+        async with timeout_after(self._broker.settings.gateway.timeout_s):
             request = await _read(kind, context)
         if request is None:
             raise InvalidFrame(f"the call has no request; send one {kind.__name__}")

@@ -40,6 +40,7 @@ from broker.topic.replication.replicator import connecting_to
 from ledger.reader import LOST
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError, MetadataError, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.replication_lag import PeerLag, by_peer
@@ -87,7 +88,7 @@ class Diagnosis:
         if topic:
             await self._broker.permit(require_principal(), STATS, Resource.named(topic=topic))
         try:
-            async with asyncio.timeout(METADATA_TIMEOUT_S):
+            async with timeout_after(METADATA_TIMEOUT_S):
                 await self._cluster.servers(0)
         except (TimeoutError, MetadataError) as error:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
@@ -153,7 +154,7 @@ class Diagnosis:
         if not await self._broker.access.allows(require_principal(), "backups.list", Resource()):
             return []
         try:
-            async with asyncio.timeout(METADATA_TIMEOUT_S):
+            async with timeout_after(METADATA_TIMEOUT_S):
                 record = await self._broker.parts.backups.records.read()
         except (TimeoutError, MagnetarError) as error:
             return [not_checked("the backups", str(error) or "timeout", NOTE)]
@@ -162,7 +163,7 @@ class Diagnosis:
     async def _inactive_permissions(self) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with asyncio.timeout(METADATA_TIMEOUT_S):
+            async with timeout_after(METADATA_TIMEOUT_S):
                 await self._inactive.add_all(found)
         except (TimeoutError, MagnetarError) as error:
             found.append(not_checked("some permissions", str(error) or "timeout", NOTE))
@@ -174,7 +175,7 @@ class Diagnosis:
     async def _outdated_configs(self, topic: str, of_all: bool) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+            async with timeout_after(TOPIC_TIMEOUT_S):
                 if not topic and of_all:
                     await self._outdated.add_all(found)
                 elif topic:
@@ -189,7 +190,7 @@ class Diagnosis:
     async def _tenants_at_limits(self, topic: str) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+            async with timeout_after(TOPIC_TIMEOUT_S):
                 await self._limits.add_findings(found, topic and TopicName.parse(topic).tenant)
         except (TimeoutError, MagnetarError) as error:
             found.append(not_checked("some tenants' limits", str(error) or "timeout", NOTE))
@@ -199,7 +200,7 @@ class Diagnosis:
         if not topic:
             return []
         try:
-            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+            async with timeout_after(TOPIC_TIMEOUT_S):
                 stats = await self._topics.stats(topic)
         except (TopicNotFound, InvalidArgument):
             raise
@@ -212,7 +213,7 @@ class Diagnosis:
         if any(one.code == Code.SPACE_KEPT for one in found):  # the ledgers would say the same
             return found
         try:
-            async with asyncio.timeout(TOPIC_TIMEOUT_S):
+            async with timeout_after(TOPIC_TIMEOUT_S):
                 return [*found, *topic_rules.of_space(await self._topics.why_space(topic))]
         except (TimeoutError, MagnetarError) as error:
             return [*found, not_checked("the topic's ledgers", str(error) or "timeout", NOTE)]

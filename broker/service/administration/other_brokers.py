@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 from broker.service.administration.paging import OUTDATED
 from broker.service.broker import Broker
 from magnetar.admin.admin import Admin
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, NotSupported
 
 ANSWER_TIMEOUT_S: Final = 10.0
@@ -31,7 +32,7 @@ async def ask_others(
 
     async def ask_one(name: str, address: str) -> None:
         try:
-            async with asyncio.timeout(timeout_s):
+            async with timeout_after(timeout_s):
                 answers.append(await ask(peer(address)))
         except TimeoutError:
             unanswered[name] = f"no response within {timeout_s:g} s"

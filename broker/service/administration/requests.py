@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -51,6 +50,7 @@ from broker.service.administration.transactions.routed import TransactionAdminis
 from broker.service.administration.unclaimed import UnclaimedAdministration
 from broker.service.broker import Broker
 from broker.topic.rates.byte_budget import ByteBudget
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import NotOwner
 from magnetar.runtime.clock import Clock
 from tenants.acls import AclAdministration
@@ -176,7 +176,7 @@ class Administration:
         if timeout_s is None or timeout_s > self._limits.timeout_s:
             timeout_s = self._limits.timeout_s
         with self._counted():
-            async with asyncio.timeout(timeout_s):
+            async with timeout_after(timeout_s):
                 if operation == "definitions.import":  # only its large body names its resources
                     with acting_as(principal):
                         await self._api.importer.authorize()

@@ -28,6 +28,7 @@ from broker.service.administration.operation_values import (
 )
 from broker.service.broker import Broker
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -307,7 +308,7 @@ class Routing:
         async def at(broker: BrokerRegistration) -> Result | None:
             mine = broker.broker_id == self._broker.settings.broker_id
             try:
-                async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
+                async with timeout_after(ALL_BROKERS_TIMEOUT_S):
                     there = self._here if mine else self._peer(str(broker.address))
                     return await work(there, broker.broker_id)
             except NotSupported:

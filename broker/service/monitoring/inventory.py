@@ -22,6 +22,7 @@ from typing import Final
 
 from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, MetadataError, NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -141,7 +142,7 @@ class TopicInventory:
     async def settle(self) -> None:
         """Wait briefly for the reads that are due, so that a recent change is included."""
         with suppress(TimeoutError):
-            async with asyncio.timeout(SETTLE_S):
+            async with timeout_after(SETTLE_S):
                 await self._settled.wait()
 
     async def run(self) -> None:

@@ -16,6 +16,7 @@ from ledger.distribution import write_sets
 from ledger.repair.plan import lacks_copies
 from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata, LedgerRepository
@@ -92,7 +93,7 @@ class LedgerCensus:
             self._done.clear()
             is_too_slow = self._groups is not None and self._took_s > wait_s
             with suppress(TimeoutError):
-                async with asyncio.timeout(0 if is_too_slow else wait_s):
+                async with timeout_after(0 if is_too_slow else wait_s):
                     await self._done.wait()
         return None if self._groups is None else self._groups.counts(roster)
 

@@ -17,6 +17,7 @@ from broker.topic.state.record_format import RecordFormat
 from broker.topic.state.record_table import RecordTable
 from ledger.driver import LedgerStore
 from ledger.state_log import StateLog
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from metadata.topics import TopicRecord, TopicRepository
@@ -109,7 +110,7 @@ class StoredStates:
                 _log.info("%s: its stored state could not be read: %r", topic.name, error)
 
         try:
-            async with asyncio.timeout(READ_TIMEOUT_S):
+            async with timeout_after(READ_TIMEOUT_S):
                 await asyncio.gather(*map(read, missing))
         except TimeoutError:
             _log.info("the stored state of some topics was not read within %g s", READ_TIMEOUT_S)

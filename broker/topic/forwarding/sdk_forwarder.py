@@ -19,6 +19,7 @@ from broker.topic.forwarding.port import ForwardProducer
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.authentication import Authentication
 from magnetar.client import Client
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.enums import InitialPosition
 from magnetar.errors import (
     AlreadyClosed,
@@ -150,7 +151,7 @@ class SdkForwarder:
         client, self._client = self._client, None
         if client is not None:
             try:
-                async with asyncio.timeout(self._limits.close_timeout_s):
+                async with timeout_after(self._limits.close_timeout_s):
                     await client.close()
             except (MagnetarError, TimeoutError) as error:
                 _log.info("forwarding stopped with messages in flight: %r", error)
@@ -220,7 +221,7 @@ class SdkForwarder:
 
     async def _close(self, producer: AnyProducer) -> None:
         with suppress(MagnetarError, TimeoutError):
-            async with asyncio.timeout(self._limits.close_timeout_s):
+            async with timeout_after(self._limits.close_timeout_s):
                 await producer.close()
 
     def _close_oldest(self) -> None:

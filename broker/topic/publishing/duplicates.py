@@ -7,7 +7,6 @@ statistics are read, so publishing waits for no read.
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
@@ -18,6 +17,7 @@ from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
 from ledger.offload.waiting import short_wait
 from magnetar.admin.topic_values import DuplicateStats
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import EntryHeader, EntryView
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -91,7 +91,7 @@ class Duplicates:
         recent = [*filter(self._is_recent, self._by_name.values())]
         if any(one.sample for one in recent):
             with suppress(TimeoutError):
-                async with asyncio.timeout(READ_TIMEOUT_S):
+                async with timeout_after(READ_TIMEOUT_S):
                     for one in recent:
                         await self._compare(one)
         return tuple(one.stats for one in recent)

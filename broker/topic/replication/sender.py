@@ -22,6 +22,7 @@ from broker.topic.state.origin_map import HERE, OriginLedger
 from broker.topic.state.replication_records import Progress
 from ledger.log_entry import LogEntry
 from ledger.offload.waiting import short_wait
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import parse_header
 from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
@@ -165,7 +166,7 @@ class Sender:
         confirmed = 0
         while True:
             try:
-                async with asyncio.timeout(self._limits.heartbeat_s + self._limits.timeout_s):
+                async with timeout_after(self._limits.heartbeat_s + self._limits.timeout_s):
                     reply = pb.ReplicateReply.FromString(await link.read())
             except TimeoutError:
                 raise OperationTimeout(

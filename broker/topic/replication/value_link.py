@@ -10,6 +10,7 @@ from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.value_table import ValueTable
 from broker.topic.state.replication_state import Copied
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import parse_header
 from magnetar.errors import MagnetarError, OperationTimeout
 
@@ -41,7 +42,7 @@ class ValueLink:
         limits, self._is_reading = self._replica.limits, True
         try:
             while True:
-                async with asyncio.timeout(limits.heartbeat_s + limits.timeout_s):
+                async with timeout_after(limits.heartbeat_s + limits.timeout_s):
                     if frame := await self._link.read():
                         return frame
         except TimeoutError:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from magnetar.concurrency.shielded import shield
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EndOfTopic, MagnetarError
 from magnetar.handlers.key_queues import KeyQueues
 from magnetar.message import Message
@@ -232,7 +233,7 @@ class Listener:
     async def _finish_acknowledging(self) -> None:
         if self._last_acknowledgement is not None:
             with suppress(MagnetarError, TimeoutError):
-                async with asyncio.timeout(ACKNOWLEDGE_TIMEOUT_S):
+                async with timeout_after(ACKNOWLEDGE_TIMEOUT_S):
                     await self._last_acknowledgement
 
     # Handling.

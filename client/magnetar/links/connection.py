@@ -25,6 +25,7 @@ from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.concurrency.soft_limit import SoftLimit
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -384,16 +385,16 @@ class Connections:
                 else:
                     queued_s = self.clock.monotonic_s()
                     async with (
-                        asyncio.timeout(attempts.left_s),
+                        timeout_after(attempts.left_s),
                         self._lookups.permit(),
-                        asyncio.timeout(attempts.limit_s(attempt_s)),
+                        timeout_after(attempts.limit_s(attempt_s)),
                     ):
                         reported = unreachable or self._refused_since(queued_s)
                         via, reply = await self._find_owner(topic, reported, must_exist)
                     found = _owner(via, reply)
                     is_loading = reply.loading
                 owner = found.address
-                async with asyncio.timeout(attempts.limit_s(attempt_s)) as attempt:
+                async with timeout_after(attempts.limit_s(attempt_s)) as attempt:
                     cluster = self.sites.cluster_of(topic)
                     await self.reach(owner)
                     if multiplex and self._may_multiplex(found):
@@ -476,7 +477,7 @@ class Connections:
             if len(frame) <= MAX_MULTIPLEXED_OPENING_BYTES:
                 stream = await self._open_multiplexed(owner.address, method, frame)
                 try:
-                    async with asyncio.timeout(timeout_s):
+                    async with timeout_after(timeout_s):
                         return await stream.read()
                 except TimeoutError as error:
                     raise self._timeout_error(owner.address) from error
@@ -492,7 +493,7 @@ class Connections:
         raised too.
         """
         try:
-            async with asyncio.timeout(self.settings.attempt_timeout_s):
+            async with timeout_after(self.settings.attempt_timeout_s):
                 via, reply = await self._find_owner(topic, unreachable, must_exist)
         except TimeoutError as error:
             raise self._timeout_error() from error
@@ -539,7 +540,7 @@ class Connections:
         attempts = self._attempts(deadline_s)
         while True:
             try:
-                async with asyncio.timeout(attempts.limit_s(self.settings.attempt_timeout_s)):
+                async with timeout_after(attempts.limit_s(self.settings.attempt_timeout_s)):
                     return (await self._look_up(topic, "", must_exist))[1]
             except TimeoutError:
                 failure: MagnetarError = self._timeout_error()
@@ -559,9 +560,11 @@ class Connections:
         address = addresses[self._next_watched % len(addresses)]
         self._next_watched += 1
         try:
-            async with asyncio.timeout(self.settings.attempt_timeout_s):
-                async with self.any_broker(address) as (chosen, channel):
-                    return await self.open_response_stream(channel, chosen, WATCH_TOPICS, frame)
+            async with (
+                timeout_after(self.settings.attempt_timeout_s),
+                self.any_broker(address) as (chosen, channel),
+            ):
+                return await self.open_response_stream(channel, chosen, WATCH_TOPICS, frame)
         except TimeoutError as error:
             raise self._timeout_error(address) from error
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing
 from typing import TypeVar
 
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections, Open, Owner
 from magnetar.links.credential_retries import says_out_of_date
@@ -79,7 +79,7 @@ class OwnerCalls:
     async def _call_once(self, owner: Owner, method: str, request: Open, timeout_s: float) -> bytes:
         connections, cluster = self.connections, self._cluster
         try:
-            async with asyncio.timeout(connections.settings.attempt_timeout_s):
+            async with timeout_after(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)
         except TimeoutError as error:
             raise OperationTimeout(f"no response from {owner.address}") from error

@@ -9,12 +9,12 @@ topic therefore does not wait for the whole backlog of a busy topic.
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
 from typing import Final, Generic, TypeVar
 
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 from magnetar.message import Message
@@ -177,7 +177,7 @@ class MergedReceive(Generic[Link]):
         """
         self._enter()
         try:
-            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
+            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
                 while not self._is_enough(enough, enough_bytes):
                     await self._receivers.wait()
         except TimeoutError as error:
@@ -213,7 +213,7 @@ class MergedReceive(Generic[Link]):
         """Wait for messages and return them. No message is lost if the call is cancelled."""
         self._enter()
         try:
-            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
+            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
                 while not (found := self._take(max_messages, max_bytes)):
                     self._raise_pending()
                     await self._receivers.wait()

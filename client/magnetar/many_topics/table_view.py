@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any, Final, Generic
 
 from magnetar.concurrency.closable import Closable
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry.headers import key_text
 from magnetar.entry.layout import CHUNK_PROPERTY
@@ -103,7 +104,7 @@ class TableView(Closable, Mapping[str, Value], Generic[Value]):
             if self._end is not None:
                 raise self._end
             try:
-                async with asyncio.timeout(RECHECK_S):
+                async with timeout_after(RECHECK_S):
                     await self._progress.wait()
             except TimeoutError:
                 wanted = await self._reader.last_message_ids()

@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
 
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     AlreadyClosed,
@@ -275,7 +276,7 @@ class TopicMembers(Generic[Link]):
             self._watches.by_pattern(pattern.namespace, pattern.expression, on_topics, failed)
         )
         try:
-            async with asyncio.timeout(deadline_s - self._connections.clock.monotonic_s()):
+            async with timeout_after(deadline_s - self._connections.clock.monotonic_s()):
                 await first
         except TimeoutError as error:
             raise OperationTimeout(
@@ -289,7 +290,7 @@ class TopicMembers(Generic[Link]):
         wait_s: float | None = None
         while True:
             try:
-                async with asyncio.timeout(wait_s):
+                async with timeout_after(wait_s):
                     await self._changed.wait()
             except TimeoutError:
                 pass

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, NoReturn
 
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     AlreadyClosed,
@@ -304,7 +305,7 @@ class ConsumerLink(KeptLink):
         self._connections.enter()
         queue = self._queue
         try:
-            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
+            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
                 while queue.count < min(enough, queue.full_at):
                     filled = enough_bytes is not None and queue.queued_bytes >= enough_bytes
                     if queue.count and (filled or self._no_more):
@@ -348,7 +349,7 @@ class ConsumerLink(KeptLink):
         self._unsent.append(fill_with_id)
         self._wake()
         try:
-            async with asyncio.timeout(self._connections.settings.operation_timeout_s):
+            async with timeout_after(self._connections.settings.operation_timeout_s):
                 return await future
         except TimeoutError as error:
             raise OperationTimeout("the broker did not respond in time") from error
@@ -650,7 +651,7 @@ class ConsumerLink(KeptLink):
         self._unsent.append(fill)
         self._wake()
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
+            async with timeout_after(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()
         return self._closed_by_broker
 

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
+from magnetar.concurrency.timeouts import cancellations
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
 from magnetar.errors import (
@@ -172,11 +173,11 @@ class PullConsumer(Closable, Generic[Value]):
             self._pull(max_messages, wait_millis, max_bytes)
         )
         self._pulling.add(pulling)
+        before = cancellations()
         try:
             return await pulling
         except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is None or not task.cancelling():
+            if cancellations() <= before:
                 self._check_open()  # raises AlreadyClosed if `close` cancelled the pull
             raise
         finally:

@@ -15,6 +15,7 @@ from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.shielded import shield
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import NO_SCHEMA_VERSION, Attribute, Formats
 from magnetar.enums import ProducerAccessMode
@@ -576,7 +577,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """Wait for the pending messages. If that takes too long, fail them and return False."""
         limit_s = self._connections.settings.operation_timeout_s
         try:
-            async with asyncio.timeout(None if self._core.send_timeout_s else limit_s):
+            async with timeout_after(None if self._core.send_timeout_s else limit_s):
                 await self._all_settled()
         except TimeoutError:
             error = OperationTimeout(
@@ -857,7 +858,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._close_requested = True
         self._wake_writer()
         with suppress(TimeoutError):
-            async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
+            async with timeout_after(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()
 
     def _finish(self, error: MagnetarError) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
@@ -15,6 +14,7 @@ from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
 from magnetar.admin.transport import Reply, invoke
 from magnetar.admin.values import BrokerLoad
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import NotOwner, NotSupported, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
@@ -122,7 +122,7 @@ class GrpcPeer:
     ) -> Reply:
         timeout_s = self._limits.call_timeout_s + extra_s
         try:
-            async with asyncio.timeout(timeout_s):
+            async with timeout_after(timeout_s):
                 return await invoke(self._transport, method, request, kind)
         except TimeoutError:
             raise OperationTimeout(

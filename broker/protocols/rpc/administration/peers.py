@@ -21,6 +21,7 @@ from broker.service.administration.limits import CONNECT_TIMEOUT_S
 from broker.service.administration.operation_values import PeerAdministration
 from broker.service.administration.routing import OwnerUnreachable
 from magnetar.admin.transport import SERVICE, Transport
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, NotSupported, OperationTimeout
 
 MAX_CHANNELS: Final = 64
@@ -152,7 +153,7 @@ class _ForwardingTransport:
 
     async def _connect(self, peer: _Peer) -> None:
         try:
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+            async with timeout_after(CONNECT_TIMEOUT_S):
                 await peer.channel.channel_ready()
         except (TimeoutError, grpc.aio.AioRpcError) as error:
             await self._peers.forget(self._address)

@@ -28,6 +28,7 @@ from broker.service.monitoring.usage import base_name
 from magnetar.admin.group_values import GroupList, GroupSummary
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import GroupStats, TopicStats
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
@@ -131,12 +132,12 @@ class GroupListing:
         is_complete = not has_port
 
         async def ask(owner: Owner, _: str) -> Sequence[TopicGroups]:
-            async with asyncio.timeout(MEMBERS_TIMEOUT_S):
+            async with timeout_after(MEMBERS_TIMEOUT_S):
                 return await owner.inspection.groups.of_topics(wanted)
 
         if has_port:
             with suppress(MagnetarError, TimeoutError):
-                async with asyncio.timeout(MEMBERS_TIMEOUT_S):
+                async with timeout_after(MEMBERS_TIMEOUT_S):
                     wanted = [one.base.full for one in names if await self._may_have_groups(one)]
                 if wanted:
                     reports, silent = await self._routing.at_every_broker(ask)

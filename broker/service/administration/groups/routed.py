@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -34,6 +33,7 @@ from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted
 from magnetar.admin.admin import Admin
 from magnetar.admin.group_values import GroupDetails, GroupPartition, OffsetChange, OffsetReset
+from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     InvalidArgument,
@@ -271,7 +271,7 @@ class RoutedGroups:
                     found[key] = error
 
         with acting_as(SYSTEM), suppress(TimeoutError):
-            async with asyncio.timeout(PARTITIONS_TIMEOUT_S):
+            async with timeout_after(PARTITIONS_TIMEOUT_S):
                 await all_done(work() for _ in range(MAX_CONCURRENT_PARTITIONS))
         return found
 

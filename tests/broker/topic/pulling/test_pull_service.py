@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -263,7 +264,14 @@ async def test_closing_ends_a_pull_that_waits(partitions: int) -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await broker.node.broker.catalog.create_topic(TopicName.parse("orders"), partitions)
         puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
-        waiting = asyncio.ensure_future(puller.pull(wait_millis=30_000))
+
+        async def pull_after_a_cancellation() -> None:
+            waiting.cancel()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            await puller.pull(wait_millis=30_000)
+
+        waiting = asyncio.ensure_future(pull_after_a_cancellation())
         registry = broker.node.broker.registry
         await eventually(
             lambda: sum(one.pulls.calls for one in registry.all()) == max(partitions, 1)
