@@ -25,6 +25,13 @@ LOOKAHEAD_BYTES: Final = 4 << 20
 """How much gRPC receives for a call that is not being read."""
 _UNREAD_FRAMES: Final = 16
 
+MAX_UNACCEPTED_CALLS: Final = 100_000
+MAX_UNACCEPTED_S: Final = 600
+"""How many calls may wait for a busy event loop, and for how long. gRPC cancels the others.
+
+By default, it begins to cancel calls when 1,000 wait, or after 30 s.
+"""
+
 ChannelOptions = tuple[tuple[str, int | str], ...]
 
 _COMMON: Final[ChannelOptions] = (
@@ -73,6 +80,9 @@ def through_proxy(proxy: str) -> ChannelOptions:
 SERVER_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
     ("grpc.so_reuseport", 0),
+    ("grpc.server.max_pending_requests", MAX_UNACCEPTED_CALLS),
+    ("grpc.server.max_pending_requests_hard_limit", MAX_UNACCEPTED_CALLS),
+    ("grpc.server_max_unrequested_time_in_server", MAX_UNACCEPTED_S),
     ("grpc.max_metadata_size", MAX_METADATA_BYTES),
     ("grpc.absolute_max_metadata_size", MAX_METADATA_BYTES + 1),
     # Clients ping to detect a silent broker, more often than gRPC allows by default.
