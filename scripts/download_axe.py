@@ -1,16 +1,15 @@
 """Downloads axe-core, with which the browser tests check the accessibility of the console.
 
-python3 download_axe.py FILE          NPM_CONFIG_REGISTRY names a mirror of the npm registry
+python download_axe.py FILE          NPM_CONFIG_REGISTRY names a mirror of the npm registry
 """
 
-import hashlib
 import io
 import os
 import sys
 import tarfile
-from http.client import HTTPException
 from pathlib import Path
-from urllib.request import urlopen
+
+from server.local.download import fetch
 
 REGISTRY = "https://registry.npmjs.org"
 PACKAGE = "axe-core/-/axe-core-4.14.1.tgz"
@@ -20,13 +19,7 @@ TIMEOUT_S = 30
 
 def download(file: Path, registry: str) -> None:
     url = f"{registry.rstrip('/')}/{PACKAGE}"
-    try:
-        with urlopen(url, timeout=TIMEOUT_S) as response:
-            content = response.read()
-    except (OSError, HTTPException) as error:
-        sys.exit(f"cannot download {url}: {error}; set NPM_CONFIG_REGISTRY to use a mirror")
-    if (found := hashlib.sha256(content).hexdigest()) != SHA256:
-        sys.exit(f"{url} has the SHA-256 {found}, not {SHA256}; try another NPM_CONFIG_REGISTRY")
+    content = fetch(url, SHA256, TIMEOUT_S, variable="NPM_CONFIG_REGISTRY")
     with tarfile.open(fileobj=io.BytesIO(content)) as archive:
         script = archive.extractfile("package/axe.min.js")
         assert script is not None

@@ -5,24 +5,49 @@ python3 download.py FOLDER [TIMEOUT_S]    MAVEN_REPOSITORY names a mirror of Mav
 
 import hashlib
 import os
+import re
 import sys
+from base64 import b64encode
 from http.client import HTTPException
 from pathlib import Path
-from urllib.request import urlopen
+from urllib.error import HTTPError
+from urllib.parse import unquote_to_bytes
+from urllib.request import Request, urlopen
 
 CENTRAL = "https://repo.maven.apache.org/maven2"
 LISTING = Path(__file__).with_name("jars.txt")
 TIMEOUT_S = 30
 
 
-def fetch(url: str, digest: str, timeout_s: float) -> bytes:
+def _without_login(url: str) -> tuple[str, str]:
+    """Return the URL without its user and password, and the `Authorization` header for them."""
+    found = re.fullmatch(r"(?s)(\w+://)?(.*)@(.*)", url)
+    if found is None or url.startswith("file:"):
+        return url, ""
+    scheme, login, rest = found.groups("")
+    if "/" in login:
+        if ":" in login or "@" in login:  # a login with a slash looks like a host and a path
+            sys.exit("the mirror's URL is ambiguous; write / in a login as %2F, and @ as %40")
+        return url, ""
+    user, _, password = login.partition(":")
+    return scheme + rest, "Basic " + b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+
+
+def fetch(address: str, digest: str, timeout_s: float, variable: str = "MAVEN_REPOSITORY") -> bytes:
+    """Return a file's content, or exit. `variable` is the one that names a mirror."""
+    url, authorization = _without_login(address)
     try:
-        with urlopen(url, timeout=timeout_s) as response:
+        request = Request(url)
+        if authorization:  # a redirect may lead to another host
+            request.add_unredirected_header("Authorization", authorization)
+        with urlopen(request, timeout=timeout_s) as response:
             content: bytes = response.read()
     except (OSError, ValueError, HTTPException) as error:
-        sys.exit(f"cannot download {url}: {error}; set MAVEN_REPOSITORY to use a mirror")
+        if isinstance(error, HTTPError):
+            error.close()
+        sys.exit(f"cannot download {url}: {error}; set {variable} to use a mirror")
     if (found := hashlib.sha256(content).hexdigest()) != digest:
-        sys.exit(f"{url} has the SHA-256 {found}, not {digest}; try another MAVEN_REPOSITORY")
+        sys.exit(f"{url} has the SHA-256 {found}, not {digest}; try another {variable}")
     return content
 
 
