@@ -6,8 +6,9 @@ import sys
 from collections.abc import Sequence
 from importlib import import_module
 from importlib.abc import Loader, MetaPathFinder
-from importlib.machinery import ModuleSpec, PathFinder
-from importlib.util import find_spec, module_from_spec
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, module_from_spec, spec_from_file_location
+from pathlib import Path
 from types import ModuleType
 from typing import Final
 
@@ -71,7 +72,7 @@ _RENAMED: Final = {
     "magnetar.handlers.key_lanes": "magnetar.handlers.key_queues",
 }
 _IN_SERVERLIB: Final = {
-    f"magnetar.runtime.{module}": f"serverlib.runtime.{module}"
+    f"magnetar.runtime.{module}": f"runtime.{module}"
     for module in (
         "file_disk",
         "folder_store",
@@ -114,21 +115,38 @@ class _LegacyFinder(MetaPathFinder):
         self, name: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         if name in _IN_SERVERLIB:
-            _load_serverlib()
-            return ModuleSpec(name, _AliasLoader(_IN_SERVERLIB[name]))
+            return ModuleSpec(name, _AliasLoader(f"{_load_serverlib()}.{_IN_SERVERLIB[name]}"))
         new_path = _NEW_PATHS.get(name)
         return None if new_path is None else ModuleSpec(name, _AliasLoader(new_path))
 
 
-def _load_serverlib() -> None:
-    """Import `serverlib` without putting the other server packages on an application's path."""
+def _load_serverlib() -> str:
+    """Import `serverlib` without putting the other server packages on an application's path.
+
+    Return the name under which it is imported, which differs if the application has its own
+    `serverlib`. The moved modules therefore import each other by relative names.
+    """
     from magnetar.cli.server_packages import FOLDER
 
-    if find_spec("serverlib") is None:
-        spec = PathFinder.find_spec("serverlib", [str(FOLDER)])
+    file = FOLDER / "serverlib" / "__init__.py"
+    name = "serverlib" if _is_free_for("serverlib", file) else "magnetar._serverlib"
+    if name not in sys.modules:
+        spec = spec_from_file_location(name, file)
         assert spec is not None and spec.loader is not None
-        sys.modules["serverlib"] = module_from_spec(spec)
-        spec.loader.exec_module(sys.modules["serverlib"])
+        sys.modules[name] = module_from_spec(spec)
+        spec.loader.exec_module(sys.modules[name])
+    return name
+
+
+def _is_free_for(name: str, file: Path) -> bool:
+    """Return whether importing the name finds either this file or nothing."""
+    if name in sys.modules:
+        found = getattr(sys.modules[name], "__file__", None)
+    elif (spec := find_spec(name)) is not None:
+        found = spec.origin
+    else:
+        return True
+    return found is not None and Path(found).resolve() == file
 
 
 def install_legacy_imports() -> None:

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from magnetar.runtime.file_sync import sync_data, sync_folder
-from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
+
+from .object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
 
 THREADS: Final = 8
 UNFINISHED: Final = ".unfinished"

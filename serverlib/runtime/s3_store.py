@@ -20,7 +20,8 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from magnetar.errors import InvalidArgument
-from serverlib.runtime.object_store import (
+
+from .object_store import (
     PARTS_IN_FLIGHT,
     ObjectInfo,
     ObjectNotFound,
@@ -30,7 +31,7 @@ from serverlib.runtime.object_store import (
     check_key,
     upload_part_bytes,
 )
-from serverlib.runtime.s3_keys import KeySource, S3Keys
+from .s3_keys import KeySource, S3Keys
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta

@@ -238,18 +238,30 @@ def test_metrics(release: Path, cluster_metrics: dict[str, list[str]]):
     assert {name: cluster_metrics.get(name) for name in then} == then
 
 
-def test_an_application_still_imports_what_moved_to_the_servers(tmp_path):
+@pytest.mark.parametrize(
+    ("own_file", "first"),
+    [
+        ("other.py", "assert importlib.util.find_spec('serverlib') is None"),
+        ("serverlib/__init__.py", ""),
+        ("serverlib/runtime.py", "import serverlib"),
+    ],
+)
+def test_an_application_still_imports_what_moved_to_the_servers(tmp_path, own_file, first):
+    (tmp_path / own_file).parent.mkdir(exist_ok=True)
+    (tmp_path / own_file).touch()
     client = str(Path(__file__).resolve().parents[2] / "client")
     libraries = sysconfig.get_path("purelib")
     program = f"""
 import importlib.util, sys
-sys.path += [{client!r}, {libraries!r}]
-assert importlib.util.find_spec("serverlib") is None
+sys.path += [{str(tmp_path)!r}, {client!r}, {libraries!r}]
+{first}
 from magnetar.runtime.tcp import TcpNetwork
 from magnetar.runtime import file_disk, folder_store, log_throttle, object_store, ports
 from magnetar.runtime import s3_keys, s3_store, tls, tls_server
 assert folder_store.ObjectNotFound is object_store.ObjectNotFound
 assert importlib.util.find_spec("broker") is None
+import serverlib
+assert serverlib.__path__[0].startswith({str(tmp_path)!r}) == {own_file.startswith("serverlib")}
 """
 
     done = subprocess.run(
