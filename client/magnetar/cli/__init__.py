@@ -17,6 +17,7 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `help_pages`: groups the commands in `--help`, and hides the usual variables.
 - `usage_hints`: adds hints to usage errors.
 - `formats`: the output format options.
+- `yaml_writing`: quotes the text that other YAML tools would misread.
 - `printing`: prints tables, records, JSON and YAML.
 - `terminal`: escapes control characters in the output.
 - `completion`: shell completion of names, such as topic names.

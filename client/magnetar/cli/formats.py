@@ -13,6 +13,7 @@ import typer
 
 from magnetar.cli.operating.option_groups import option
 from magnetar.cli.parsing.option_sources import source_of
+from magnetar.cli.yaml_writing import quoting_dumper
 
 
 class Format(StrEnum):
@@ -33,7 +34,7 @@ class Format(StrEnum):
             return json.dumps(value, indent=2)
         import yaml
 
-        text: str = yaml.safe_dump(value, sort_keys=False)
+        text: str = yaml.dump(value, Dumper=quoting_dumper(yaml.SafeDumper), sort_keys=False)
         return text.removesuffix("\n")
 
 

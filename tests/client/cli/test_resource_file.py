@@ -5,6 +5,8 @@ from __future__ import annotations
 import pytest
 import yaml
 
+from magnetar.cli.formats import Format
+from magnetar.cli.resources import yaml_file
 from magnetar.cli.resources.yaml_file import format_file, parse_file
 
 NAMES = ["no", "1e3", "007", "null", "~", "1_0", "12:30", "2026-01-01", "é"]
@@ -32,6 +34,12 @@ def test_any_text_is_written_so_that_it_is_read_back() -> None:
     assert parse_file(written.encode()).document == yaml.safe_load(written) == document
     assert "'1e3'" in written
     assert "\x1b" not in written
+
+
+@pytest.mark.parametrize("name", ["1e3", "089", "0o17", "12345e67", "-.5", "0x1F", ".NaN", "y"])
+def test_what_any_version_of_yaml_would_misread_is_quoted(name: str) -> None:
+    for written in (Format.YAML.document({name: [name]}), format_file({name: [name]})):
+        assert written.count(f"'{name}'") == 2
 
 
 def test_anchors_share_values_and_own_keys_win() -> None:
@@ -63,7 +71,8 @@ tenants:
         ("version: 1\nusers: &a {b: *a}", 2, "unknown alias"),
         ("version: 1\n\0", 2, "UTF-8"),
         ("version: 1\n# é", 2, "UTF-8"),
-        pytest.param("[" * 100_000, 1, "nest", id="deep"),
+        pytest.param("a: " + "[" * 100_000, 1, "nest", id="deep"),
+        pytest.param("\n[[1, 2],\n *never_read", 2, "version is missing", id="array"),
         pytest.param(BOMB, 15, "aliases", id="bomb"),
     ],
 )
@@ -72,6 +81,16 @@ def test_a_mistake_has_its_line(text: str, line: int, words: str) -> None:
     assert mistake.line == line
     assert words in mistake.text
     assert "hunter2" not in mistake.text
+
+
+def test_reading_ends_at_the_limit_of_values(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(yaml_file, "MAX_VALUES", 7)
+    at_the_limit = b"version: 1\nusers:\n  a: {}\n"
+
+    (mistake,) = parse_file(at_the_limit + b"  b: {}\n  c: *never_read").mistakes
+
+    assert not parse_file(at_the_limit).mistakes
+    assert mistake == (4, "the file has over 7 keys and values; use one for each tenant")
 
 
 def test_a_pasted_no_break_space_is_named() -> None:

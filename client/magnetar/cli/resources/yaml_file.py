@@ -5,7 +5,6 @@ Scalars are read as text, so that names such as `no` and `007` keep their spelli
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
@@ -14,15 +13,17 @@ import yaml
 
 from magnetar.abridge import quoted
 from magnetar.admin.resource_document import VERSION, Document, KeyPath, Null, Remark, well_formed
+from magnetar.cli.yaml_writing import quoting_dumper
 from magnetar.runtime.small_files import decoded
 
 MAX_FILE_BYTES: Final = 64 << 20
+MAX_VALUES: Final = 2_000_000
+"""Keys count as values. Each takes about 200 bytes of memory."""
 MAX_DEPTH: Final = 20
 MAX_EXPANSION: Final = 100
 """How many times larger than the file its aliases may make a document."""
+_NO_VERSION: Final = f"the version is missing; begin with `version: {VERSION}`"
 _NULLS: Final = frozenset({"", "~", "null", "Null", "NULL"})
-_NUMBER: Final = re.compile(r"[-+.0-9][-+.0-9eEo]*")
-"""It includes the numbers of YAML 1.2, such as `1e3`, which PyYAML would not quote."""
 
 
 class LineRemark(NamedTuple):
@@ -67,7 +68,7 @@ def parse_file(content: bytes) -> ResourceFile:
         root = _root_of(_text_of(content), mistakes)
         version = root.children.get("version")
         if version is None or not isinstance(version.value, str):
-            raise _Unreadable(root.line, f"the version is missing; begin with `version: {VERSION}`")
+            raise _Unreadable(root.line, _NO_VERSION)
         if version.value != str(VERSION):
             raise _Unreadable(
                 version.line,
@@ -104,6 +105,8 @@ def _root_of(text: str, mistakes: list[LineRemark]) -> _Node:
     root = None
     try:
         for event in events:
+            if root is None and isinstance(event, yaml.SequenceStartEvent):
+                raise _Unreadable(event.start_mark.line + 1, _NO_VERSION)
             if isinstance(event, yaml.NodeEvent):
                 node = builder.build(event, depth=0)
                 if root is not None and node.value:
@@ -135,10 +138,16 @@ class _Builder:
         self._mistakes = mistakes
         self._max_size = max_size
         self._size = 0
+        self._values = 0
         self._anchors: dict[str, tuple[_Node, int]] = {}
 
     def build(self, event: Any, *, depth: int) -> _Node:
         line = event.start_mark.line + 1
+        self._values += 1
+        if self._values > MAX_VALUES:
+            raise _Unreadable(
+                line, f"the file has over {MAX_VALUES:,} keys and values; use one for each tenant"
+            )
         if isinstance(event, yaml.AliasEvent):
             return self._alias(event.anchor, line)
         if depth > MAX_DEPTH:
@@ -198,18 +207,10 @@ class _Builder:
 
 def format_file(document: Document) -> str:
     """Write a document so that other YAML tools also read each name as text."""
-    dumper: Any = type("Dumper", (getattr(yaml, "CSafeDumper", yaml.SafeDumper),), {})
-    dumper.add_representer(str, _text_node)
+    dumper = quoting_dumper(getattr(yaml, "CSafeDumper", yaml.SafeDumper))
     dumper.add_representer(list, _list_node)
     text: str = yaml.dump(document, Dumper=dumper, sort_keys=False, allow_unicode=True, width=1_000)
     return text
-
-
-def _text_node(dumper: Any, text: str) -> Any:
-    style = None if text.isprintable() else '"'
-    if _NUMBER.fullmatch(text):
-        style = "'"
-    return dumper.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 
 def _list_node(dumper: Any, items: list[object]) -> Any:
