@@ -96,3 +96,10 @@ def test_reading_ends_at_the_limit_of_values(monkeypatch: pytest.MonkeyPatch) ->
 def test_a_pasted_no_break_space_is_named() -> None:
     (mistake,) = parse_file("version:\xa01\nusers: {}".encode()).mistakes
     assert "no-break space after the colon in line 1" in mistake.text
+
+
+@pytest.mark.skipif(not yaml.__with_libyaml__, reason="only libyaml refuses surrogates")
+@pytest.mark.parametrize("parser", ["libyaml"], indirect=True)
+def test_an_escape_that_only_json_has_gets_a_remedy() -> None:
+    (mistake,) = parse_file(rb'{"version": 1, "users": {"\ud83d\ude00": {}}}').mistakes
+    assert "write the character itself" in mistake.text

@@ -124,6 +124,8 @@ def _root_of(text: str, mistakes: list[LineRemark]) -> _Node:
             problem += f"; replace the no-break space after the colon in line {number}"
         elif text.lstrip().startswith("```"):
             problem += "; remove the lines with ```"
+        elif "Unicode character escape" in problem:  # JSON writes an emoji as two surrogates
+            problem += "; write the character itself, not its escape"
         elif "alias" in problem:
             problem += "; put a value that begins with * in quotes"
         raise _Unreadable(line + 1, problem) from None
