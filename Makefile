@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-newest test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -73,6 +73,12 @@ test: $(installed) ## Run what every change must pass: style, types, architectur
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`
 	@$(python) -m pytest -n 5 $(by_file) --durations 15 -m "extended and not slow"
+
+TESTS ?= tests/client
+test-newest: ## Run the SDK's tests with the newest libraries, in .cache/newest (make test-newest PYTHON=/usr/bin/python3)
+	@$(install) --newest
+	@.cache/newest/bin/python -m pip freeze --exclude-editable | { grep -vixFf constraints.txt || true; }
+	@.cache/newest/bin/python -m pytest -n 2 $(by_file) -m "not slow" $(TESTS)
 
 test-compose: bytecode ## Run the README's cluster in your Docker engine, kill its brokers, and scale it
 	@docker info >/dev/null || { echo "no Docker engine responds; start one, or see scripts/private-engine" >&2; exit 1; }

@@ -27,9 +27,9 @@ def wheel_of(packages: Path, name: str = "magnetar") -> Path:
 class Environment:
     """A virtual environment whose commands run in `folder`, which is first on the import path."""
 
-    def __init__(self, place: Path, folder: Path) -> None:
+    def __init__(self, place: Path, folder: Path, python: str = sys.executable) -> None:
         self._place, self.folder = place, folder
-        subprocess.run([sys.executable, "-m", "venv", str(place)], check=True)
+        subprocess.run([python, "-m", "venv", str(place)], check=True)
         inherited = {
             name: text
             for name, text in os.environ.items()

@@ -34,6 +34,8 @@ INSTALLED: Final = "_server"
 _PACKAGE: Final = Path(__file__).resolve().parents[1]
 FOLDER: Final = _PACKAGE / INSTALLED if (_PACKAGE / INSTALLED).is_dir() else _PACKAGE.parents[1]
 _FOR_SERVERS: Final = re.compile(r"""extra == ["']server["']""")
+_REFUSAL: Final = "==0+"
+"""Marks the requirement that only stops an installation on a Python that is too new."""
 
 
 def load_server_packages() -> None:
@@ -57,6 +59,11 @@ def require_libraries(*names: str) -> None:
     If no names are given, all server libraries are checked.
     """
     missing = [text for text in missing_libraries() if not names or _name_in(text) in names]
+    if sys.version_info >= (3, 15) and "rocksdict" in map(_name_in, missing):
+        raise NotSupported(
+            "the servers need rocksdict, which has no build for Python 3.15 or newer; install"
+            " magnetar[server] with Python 3.11 to 3.14"
+        )
     if missing:
         command = shlex.join([sys.executable, "-m", "pip", "install", *missing])
         raise NotSupported(f"the server libraries are not installed; to add them, run: {command}")
@@ -69,7 +76,8 @@ def missing_libraries() -> list[str]:
     except PackageNotFoundError:  # run from a source tree, so assume that they are there
         return []
     wanted = [text.partition(";")[0].strip() for text in requirements if _FOR_SERVERS.search(text)]
-    return [text for text in wanted if not _is_installed(_name_in(text))]
+    installable = [text for text in wanted if _REFUSAL not in text]
+    return [text for text in installable if not _is_installed(_name_in(text))]
 
 
 def _name_in(requirement: str) -> str:
