@@ -208,6 +208,34 @@ async def test_a_seek_back_keeps_what_was_about_to_be_deleted(
         assert await consumer.receive(12) == [b"%d" % n for n in [*range(6), *range(6)]]
 
 
+async def test_an_acknowledgement_written_during_a_seek_back_releases_no_message() -> None:
+    async with world() as made:
+        node = await made.broker()
+        publisher = await Publisher.open(node)
+        consumer = await Subscriber.open(node)
+        await publisher.publish(b"0", b"1", b"2")
+        await consumer.receive(3)
+        subscription = (await node.topic()).subscription_named(consumer.session.subscription_name)
+        floors: list[int] = []
+        for name in ("k1", "k2"):
+            made.ground.bookies[name].held = True
+
+        positions = [position_of(one) for one in consumer.deliveries]
+        consumer.session.acknowledge(
+            positions, None, lambda _error: floors.append(subscription.durable_floor)
+        )
+        await settle()
+        seek = asyncio.create_task(consumer.session.seek(initial_position=EARLIEST))
+        await eventually(lambda: subscription.epoch == 1)
+        assert floors == []
+        for name in ("k1", "k2"):
+            made.ground.bookies[name].release()
+        await seek
+
+        assert floors == [0], "retention may delete the messages below the durable floor"
+        assert await consumer.receive(6) == [b"0", b"1", b"2"] * 2
+
+
 async def test_an_acknowledgement_too_late_for_a_closing_topic_disturbs_nothing() -> None:
     async with world() as made:
         node = await made.broker()

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import asyncio
 
+import grpc
 import pytest
 
+from broker.topic.replication.sdk_dialer import REPLICATE
 from broker.topic.replication.sender import until_tick_s
+from magnetar.entry import encode_batch
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.runtime.clock import SystemClock
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.levels import REPLICATION
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, WAIT_MS, Cluster, clusters
 from tests.support.waiting import eventually
@@ -314,6 +319,31 @@ async def test_non_persistent_topics_stay_local() -> None:
         await (await east.client.create_producer(name)).send(b"one")
 
         assert not (await east.client.admin.topics.stats(name)).replication
+
+
+async def test_the_rest_of_a_partly_known_batch_keeps_its_origin_ids() -> None:
+    """With other ids, the rest would be stored again when the batch is repeated."""
+
+    def frame(first: int, end: int) -> pb.ReplicateRequest:
+        payloads = [b"%d" % number for number in range(first, end)]
+        batch = encode_batch("p", first, payloads, publish_time_ms=1)
+        return pb.ReplicateRequest(copies=[pb.Copy(origin="east/1", number=first, batch=batch)])
+
+    async with (
+        clusters("east", "west", replication_clusters="west") as (_, west),
+        grpc.aio.insecure_channel(str(west.node.address), options=CLIENT_OPTIONS) as channel,
+    ):
+        await west.client.admin.topics.create(TOPIC)
+        await west.node.broker.peers.refresh()
+        opening = pb.OpenReplication(topic=TOPIC, sender="east", receiver="west")
+        link = channel.stream_stream(REPLICATE)()
+
+        for request in (pb.ReplicateRequest(open=opening), frame(0, 2), frame(0, 5), frame(0, 6)):
+            await link.write(request.SerializeToString())
+            assert not pb.ReplicateReply.FromString(await link.read()).error.message
+        link.cancel()
+
+        assert await west.texts() == ["0", "1", "2", "3", "4", "5"]
 
 
 async def test_a_move_crosses_with_its_own_time_after_a_clock_ran_ahead(monkeypatch) -> None:
