@@ -5,7 +5,7 @@
 
 Each fault is put back into a scratch copy of the tree. It is found when a seed fails there with
 the fault's symptom, and passes in this tree. The first seeds are short, and have only the kinds of
-steps that the fault needs.
+steps that the fault needs. A run that was stopped resumes, unless the source has changed.
 """
 
 from __future__ import annotations
@@ -19,13 +19,16 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from tests.lifecycle.mutant_catalog import CATALOG, Mutant
 from tests.lifecycle.steps import STEPS
+from tests.sim.mutant_run import MutantRun, Verdict, add_options, choose, digest_of
 from tests.sim.mutants import ROOT, copy_tree, plant
 
+PROGRESS = ROOT / "build" / "mutants" / "lifecycle.json"
 STEPS_PER_KIND = 2
 """The length of a short seed, for each kind of step that it has."""
 
@@ -59,24 +62,28 @@ def _run_seeds(
     return None
 
 
-def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
-    """Return whether the mutant was found, and the evidence."""
+def _copy_source(target: Path) -> None:
+    copy_tree(target)
+    for name in (
+        "tests/lifecycle",
+        "tests/bookie",
+        "tests/broker",
+        "tests/client",
+        "tests/metadata",
+        "tests/support",
+        "demo",
+    ):
+        shutil.copytree(ROOT / name, target / name, dirs_exist_ok=True)
+    shutil.copy(ROOT / "tests/memory_objects.py", target / "tests")
+
+
+def try_mutant(options: argparse.Namespace, source: Path, mutant: Mutant) -> Verdict:
+    """Run short seeds, and then ordinary ones, on a mutated copy of `source`."""
     with tempfile.TemporaryDirectory(prefix=f"mutant-{mutant.name}-") as folder:
         scratch = Path(folder)
-        copy_tree(scratch)
-        for name in (
-            "tests/lifecycle",
-            "tests/bookie",
-            "tests/broker",
-            "tests/client",
-            "tests/metadata",
-            "tests/support",
-            "demo",
-        ):
-            shutil.copytree(ROOT / name, scratch / name, dirs_exist_ok=True)
-        shutil.copy(ROOT / "tests/memory_objects.py", scratch / "tests")
+        shutil.copytree(source, scratch, dirs_exist_ok=True)
         if problem := plant(mutant, scratch):
-            return False, f"CANNOT BE PLANTED: {problem}"
+            return Verdict(f"CANNOT BE PLANTED: {problem}")
         ordinary = ["--sites", str(mutant.sites), "--patience", str(options.timeout_s)]
         short = [*ordinary, "--steps", str(STEPS_PER_KIND * len(mutant.steps))]
         short += ["--without", *(name for name in STEPS if name not in mutant.steps)]
@@ -84,26 +91,26 @@ def try_mutant(options: argparse.Namespace, mutant: Mutant) -> tuple[bool, str]:
             ("short", options.short_seeds, short),
             ("ordinary", options.seeds, ordinary),
         ):
-            if result := _search(mutant, scratch, options.seed, count, arguments):
-                is_found, evidence = result
-                return is_found, f"{kind} seeds: {evidence}"
-        return False, f"NOT FOUND ({mutant.defect})"
+            if verdict := _search(mutant, source, scratch, options.seed, count, arguments):
+                return replace(verdict, evidence=f"{kind} seeds: {verdict.evidence}")
+        return Verdict(f"NOT FOUND ({mutant.defect})")
 
 
 def _search(
-    mutant: Mutant, root: Path, first: int, count: int, arguments: Sequence[str]
-) -> tuple[bool, str] | None:
-    """Return what `try_mutant` does, or None if these seeds decide nothing."""
+    mutant: Mutant, source: Path, root: Path, first: int, count: int, arguments: Sequence[str]
+) -> Verdict | None:
+    """Return None if these seeds decide nothing."""
     left = count
     while left and (failure := _run_seeds(root, first, left, arguments)):
         seed, tried, violation = failure
         first = seed + 1
         left -= tried
-        if (control := _run_seeds(ROOT, seed, 1, arguments)) is not None:
-            return False, f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}"
+        if (control := _run_seeds(source, seed, 1, arguments)) is not None:
+            return Verdict(f"SEED {seed} FAILS WITHOUT THE MUTANT TOO: {control[2]}")
         if re.search(mutant.symptom, violation):
-            return True, f"found by seed {seed}, number {count - left}: {violation[:160]}"
-        print(f"{mutant.name:36} seed {seed} has another symptom: {violation[:160]}", flush=True)
+            evidence = f"found by seed {seed}, number {count - left}: {violation[:160]}"
+            return Verdict(evidence, seed=seed)
+        print(f"{mutant.name:38} seed {seed} has another symptom: {violation[:160]}", flush=True)
     return None
 
 
@@ -111,15 +118,10 @@ def main() -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--jobs", type=int, default=2)
+    add_options(parser)
     parser.add_argument("--short-seeds", type=int, default=20, help="max short seeds per mutant")
     parser.add_argument("--seeds", type=int, default=200, help="max ordinary seeds per mutant")
-    parser.add_argument(
-        "--seed",
-        type=int,
-        default=secrets.randbelow(10**9),
-        help="the first seed; by default a random one",
-    )
+    parser.add_argument("--seed", type=int, help="the first seed; by default a random one")
     parser.add_argument(
         "--patience",
         dest="timeout_s",
@@ -127,19 +129,18 @@ def main() -> int:
         default=30,
         help="seconds that a condition may take",
     )
-    parser.add_argument("--only", default="", help="names that contain one of these, by commas")
     options = parser.parse_args()
-    chosen = [one for one in CATALOG if any(part in one.name for part in options.only.split(","))]
+    chosen = choose(CATALOG, options.only)
+    conditions = options.seed, options.short_seeds, options.seeds, options.timeout_s
+    if options.seed is None:
+        options.seed = secrets.randbelow(10**9)
     print(f"seeds from {options.seed} on", flush=True)
-    found = 0
-    with ThreadPoolExecutor(options.jobs) as pool:
-        trials = {pool.submit(try_mutant, options, mutant): mutant for mutant in chosen}
-        for trial in as_completed(trials):
-            mutant, (is_found, evidence) = trials[trial], trial.result()
-            found += is_found
-            print(f"{mutant.name:36} {evidence}", flush=True)
-    print(f"{found} of {len(chosen)} mutants found")
-    return 0 if chosen and found == len(chosen) else 1
+    with tempfile.TemporaryDirectory(prefix="mutant-source-") as folder:
+        source = Path(folder)
+        _copy_source(source)
+        run = MutantRun(PROGRESS, digest_of(source, *conditions), options)
+        list(run.results(chosen, partial(try_mutant, options, source)))
+    return run.summarize(chosen)
 
 
 if __name__ == "__main__":

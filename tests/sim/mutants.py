@@ -6,7 +6,8 @@
 Every mutant is a replacement of text that must match exactly once, so a change of the product
 that moves the text fails loudly here. A mutant is found when one of the ordinary seeds fails;
 that seed must pass without the mutant, and is printed with the first violation. The seed in
-`mutant_seeds.json` is tried first, and `--record` updates that file.
+`mutant_seeds.json` is tried first. If it is stale, that is reported, and the seed that finds the
+mutant replaces it. A run that was stopped resumes, unless the source has changed.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ import subprocess
 import sys
 import tempfile
 import time
-from concurrent.futures import ThreadPoolExecutor, as_completed
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
 from tests.sim.mutant_catalog import CATALOG, Mutant
-from tests.sim.run import cpu_s
+from tests.sim.mutant_run import MutantRun, Verdict, add_options, choose, digest_of, update_json
 
 ROOT = Path(__file__).resolve().parents[2]
 KNOWN_SEEDS = Path(__file__).with_name("mutant_seeds.json")
+PROGRESS = ROOT / "build" / "mutants" / "sim.json"
 COPIED = (
     "serverlib",
     "metadata",
@@ -41,17 +43,6 @@ COPIED = (
     "client/magnetar",
 )
 HELPERS = ("tests/client/entry/pulsar_batches.py", "tests/broker/protocols/mqtt/raw.py")
-
-
-@dataclass(frozen=True)
-class Verdict:
-    """The result of running the simulator on one mutant."""
-
-    mutant: Mutant
-    seed: int | None
-    evidence: str
-    seconds: float
-    broken: str = ""
 
 
 def plant(mutant: Mutant, root: Path) -> str:
@@ -106,76 +97,75 @@ def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, 
 
 
 @cache
-def _fails_without_mutant(seed: int, workload: str) -> bool:
-    return _run_seeds(ROOT, seed, 1, workload) is not None
+def _fails_without_mutant(source: Path, seed: int, workload: str) -> bool:
+    return _run_seeds(source, seed, 1, workload) is not None
 
 
-def try_mutant(mutant: Mutant, seeds: int, first_seed: int, keep: bool) -> Verdict:
-    """Run ordinary seeds on a mutated copy until one fails."""
-    started = time.perf_counter()
+def try_mutant(
+    mutant: Mutant, source: Path, known_seed: int | None, options: argparse.Namespace
+) -> Verdict:
+    """Run the known seed, and then ordinary ones, on a mutated copy of `source` until one fails."""
+    started_s = time.perf_counter()
     scratch = Path(tempfile.mkdtemp(prefix=f"mutant-{mutant.name}-"))
+    failure = None
+    stale_seed = None
     try:
-        copy_tree(scratch)
-        problem = plant(mutant, scratch)
-        failure = None if problem else _run_seeds(scratch, first_seed, seeds, mutant.workload)
+        shutil.copytree(source, scratch, dirs_exist_ok=True)
+        if problem := plant(mutant, scratch):
+            return Verdict(f"CANNOT BE CHECKED: {problem}")
+        if known_seed is not None:
+            failure = _run_seeds(scratch, known_seed, 1, mutant.workload)
+        if failure is None:
+            stale_seed = known_seed
+            first_seed = max(options.seed, mutant.min_seed)
+            failure = _run_seeds(scratch, first_seed, options.seeds, mutant.workload)
     finally:
-        if not keep:
+        if not options.keep:
             shutil.rmtree(scratch, ignore_errors=True)
-    if failure is not None and _fails_without_mutant(failure[0], mutant.workload):
-        failure, problem = None, f"seed {failure[0]} fails without the mutant too"
-    seed, evidence = failure or (None, "")
-    return Verdict(mutant, seed, evidence, time.perf_counter() - started, problem)
+    verdict = _judge(mutant, source, failure, time.perf_counter() - started_s)
+    return replace(verdict, stale_seed=stale_seed)
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--jobs", type=int, default=2)
+def _judge(
+    mutant: Mutant, source: Path, failure: tuple[int, str] | None, duration_s: float
+) -> Verdict:
+    if failure is None:
+        return Verdict(f"NOT FOUND in {duration_s:.1f} s ({mutant.defect})")
+    seed, violation = failure
+    if _fails_without_mutant(source, seed, mutant.workload):
+        return Verdict(f"CANNOT BE CHECKED: seed {seed} fails without the mutant too")
+    return Verdict(f"found by seed {seed} in {duration_s:.1f} s: {violation[:110]}", seed=seed)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    add_options(parser)
     parser.add_argument("--seeds", type=int, default=300, help="seeds tried on each mutant")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--only", help="names that contain one of these, by commas")
     parser.add_argument("--keep", action="store_true", help="keep the mutated copies")
-    parser.add_argument("--record", action="store_true", help="save the seeds that find them")
-    options = parser.parse_args()
-    known = json.loads(KNOWN_SEEDS.read_text())
-    wanted = (options.only or "").split(",")
-    chosen = [m for m in CATALOG if any(part in m.name for part in wanted)]
-    started = time.perf_counter()
-    missed = 0
-
-    def search(mutant: Mutant) -> Verdict:
-        if mutant.name in known:
-            verdict = try_mutant(mutant, 1, known[mutant.name], options.keep)
-            if verdict.seed is not None or verdict.broken:
-                return verdict
-        return try_mutant(mutant, options.seeds, max(options.seed, mutant.min_seed), options.keep)
-
-    with ThreadPoolExecutor(options.jobs) as pool:
-        for done in as_completed([pool.submit(search, mutant) for mutant in chosen]):
-            verdict = done.result()
-            missed += verdict.seed is None
-            _report(verdict)
-            if options.record and verdict.seed is not None:
-                known[verdict.mutant.name] = verdict.seed
-                KNOWN_SEEDS.write_text(json.dumps(known, indent=2, sort_keys=True) + "\n")
-    print(
-        f"\n{len(chosen) - missed} of {len(chosen)} mutants found in "
-        f"{time.perf_counter() - started:.1f} s ({cpu_s():.1f} s of CPU)"
+    parser.add_argument(
+        "--record",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="save the seeds that find them",
     )
-    return 1 if missed else 0
+    options = parser.parse_args(arguments)
+    chosen = choose(CATALOG, options.only)
+    known = json.loads(KNOWN_SEEDS.read_text())
+    with tempfile.TemporaryDirectory(prefix="mutant-source-") as folder:
+        source = Path(folder)
+        copy_tree(source)
+        run = MutantRun(PROGRESS, digest_of(source), options)
 
+        def search(mutant: Mutant) -> Verdict:
+            return try_mutant(mutant, source, known.get(mutant.name), options)
 
-def _report(verdict: Verdict) -> None:
-    name = f"{verdict.mutant.name:38}"
-    if verdict.seed is not None:
-        print(
-            f"{name} found by seed {verdict.seed:4} in {verdict.seconds:5.1f} s: "
-            f"{verdict.evidence[:110]}",
-            flush=True,
-        )
-    elif verdict.broken:
-        print(f"{name} CANNOT BE CHECKED: {verdict.broken}", flush=True)
-    else:
-        print(f"{name} NOT FOUND in {verdict.seconds:.1f} s ({verdict.mutant.defect})", flush=True)
+        for name, verdict in run.results(chosen, search):
+            if options.record and verdict.seed not in (None, known.get(name)):
+                update_json(KNOWN_SEEDS, name, verdict.seed)
+    return run.summarize(chosen)
 
 
 if __name__ == "__main__":
