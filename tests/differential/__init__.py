@@ -6,6 +6,7 @@
 - `differences`: compares observations, and reads the list of accepted differences.
 - `shrinking`: removes the steps that a difference does not need.
 - `recordings`: stores steps with the other system's observations, for `make test`.
+- `losses`: keeps an accepted difference from hiding a lost message.
 - `command`: runs seeds, records findings and tries mutants.
 - `kafka`: the test beside Apache Kafka.
 - `rabbitmq`: the test beside RabbitMQ.

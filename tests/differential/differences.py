@@ -8,7 +8,9 @@ import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
+from tests.differential.losses import Allowance, Place, Shown
 from tests.differential.subject import NOTES, Observation, Step
 
 
@@ -24,6 +26,8 @@ class Difference:
     notes: Sequence[str] = ()
     """The circumstances of the value: the lists under the key "notes" on the way to it."""
     earlier: Sequence[Step] = ()
+    observations: tuple[Observation, Observation] = (None, None)
+    """All that the reference and Magnetar showed in the step."""
 
     @property
     def kind(self) -> str:
@@ -45,13 +49,17 @@ class Accepted:
     for a part of the JSON of its `step` and of the `earlier` ones, and for the whole JSON of
     `reference` and of `magnetar`. A `note` must be among those of the difference. If the difference
     `changes_state`, the comparison ends with it.
+
+    No match covers a difference in which Magnetar lacks a message at one of the system's `places`,
+    unless it has a key of `Allowance` for that.
     """
 
     title: str
     what: str
     why: str
-    matches: Sequence[dict[str, str]] = ()
+    matches: Sequence[dict[str, Any]] = ()
     changes_state: bool = False
+    places: Sequence[Place] = ()
 
     def covers(self, difference: Difference) -> bool:
         return any(
@@ -61,20 +69,36 @@ class Accepted:
             and re.fullmatch(one.get("magnetar", ".*"), _text(difference.magnetar))
             and ("note" not in one or one["note"] in difference.notes)
             and ("earlier" not in one or re.search(one["earlier"], _text(difference.earlier)))
+            and not self._hides_a_loss(one, difference)
             for one in self.matches
         )
 
+    def _hides_a_loss(self, match: dict[str, Any], difference: Difference) -> bool:
+        allowance = Allowance(
+            reorders=match.get("reorders", False),
+            replaces=match.get("replaces", False),
+            may_lack=match.get("may_lack", ""),
+        )
+        action = difference.step["do"]
+        reference, magnetar = (Shown.of(action, x, self.places) for x in difference.observations)
+        # The step's other differences are not looked at, so they must not add up to a loss.
+        if self.changes_state and not allowance.may_lack and magnetar.total < reference.total:
+            return True
+        # Neither are the values beside an error.
+        return not allowance.excuses(reference, magnetar, difference.path.removesuffix("/error"))
+
 
 def accepted_in(folder: Path) -> list[Accepted]:
-    listed = tomllib.loads((folder / "accepted.toml").read_text())["difference"]
-    return [Accepted(**one) for one in listed]
+    content = tomllib.loads((folder / "accepted.toml").read_text())
+    places = [Place(**one) for one in content["messages"]]
+    return [Accepted(**one, places=places) for one in content["difference"]]
 
 
 def differences(
     steps: Sequence[Step], expected: Sequence[Observation], found: Sequence[Observation]
 ) -> list[Difference]:
     return [
-        Difference(number, step, *one, steps[:number])
+        Difference(number, step, *one, earlier=steps[:number], observations=tuple(pair))
         for number, (step, *pair) in enumerate(zip(steps, expected, found, strict=True))
         for one in _compare(step["do"], *pair)
     ]

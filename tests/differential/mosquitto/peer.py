@@ -155,6 +155,8 @@ class Peer:
         """The circumstances that last as long as the session."""
         self.notes_if_full: set[str] = set()
         """Those that apply if the client is full at the end of this step."""
+        self._arrived: set[tuple[str, str]] = set()
+        self._arrived_earlier: set[tuple[str, str]] = set()
 
     @property
     def is_online(self) -> bool:
@@ -182,6 +184,11 @@ class Peer:
 
     def forget_session(self) -> None:
         self.held, self.filters, self.notes = {}, {}, set()
+
+    def end_step(self) -> None:
+        self.events.clear()
+        self.notes_if_full.clear()
+        self._arrived_earlier |= self._arrived
 
     def note_if_full(self, note: str) -> None:
         (self.notes if self.is_full else self.notes_if_full).add(note)
@@ -213,6 +220,10 @@ class Peer:
         words += ["dup"] * (flags >> 3) + (["same id"] if known and known.payload == shown else [])
         words += [json.dumps(properties, sort_keys=True).replace('"', "")] if properties else []
         self.record("messages", " ".join(words))
+        self._arrived.add((topic, payload))
+        is_copy = (topic, payload) in self._arrived_earlier and not {"dup", "retain"} & {*words}
+        if is_copy and payload and any(note.startswith("overlap") for note in self.notes):
+            self.notes.add("copy of a message of an earlier step")
         if qos:
             self.held[packet_id] = Held(topic, shown, (PUBACK, PUBREC)[qos - 1], bool(flags & 1))
             if not self.holds:

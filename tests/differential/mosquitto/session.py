@@ -143,8 +143,7 @@ class Session:
                 break
             await asyncio.sleep(POLL_S * min(2**polls, 30))
         for peer in self.peers.values():
-            peer.events.clear()
-            peer.notes_if_full.clear()
+            peer.end_step()
         return seen
 
     def _look(self) -> dict[str, Any]:

@@ -48,6 +48,8 @@ async def subscribe(
     for name, options in filters.items():
         if (peer.filters.get(name, options) ^ options) & (NO_LOCAL | RETAIN_AS_PUBLISHED):
             peer.notes.add("options are replaced")
+        if options & ~peer.filters.get(name, options) & NO_LOCAL:
+            peer.notes.add("No Local is turned on")
         if name in peer.filters and peer.is_full:
             peer.notes.add("full client changes a subscription")
         if any(covers(name, one) for one in session.retained_topics):
@@ -71,7 +73,7 @@ async def unsubscribe(session: Session, client: str, filters: list[str]) -> Obse
     connection, packet_id = peer.online, peer.next_packet_id()
     for name in filters:
         if peer.filters.pop(name, None) is not None and peer.is_full:
-            peer.notes.add("full client changes a subscription")
+            peer.notes.add("full client unsubscribes")
     data = packets.unsubscribe(connection.version, packet_id, filters)
     return await connection.request(data, packets.UNSUBACK, packet_id)
 
