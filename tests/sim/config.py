@@ -66,6 +66,8 @@ SET_BACK_SHARE = 0.2
 LAGGING_SHARE = 0.05
 REPAIR_SHARE = 0.2
 HAND_OFF_SHARE = 0.25
+FEW_BOOKIES_SHARE = 0.06
+SLOW_MERGES_EVERY = 7
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
 """Faults that need a spare bookie to replace a failed one."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
@@ -200,6 +202,7 @@ def draw(seed: int, workload: str) -> Config:
     _draw_schedule(config)
     _draw_set_back(config)
     _draw_lagging(config)
+    _draw_few_bookies(config)
     _draw_repair(config)
     _draw_hand_offs(config)
     _draw_striping(config)
@@ -225,19 +228,40 @@ def _draw_hand_offs(config: Config) -> None:
     config.faults = [*config.faults, *moves] if chance.random() < 0.5 else moves
 
 
-def _draw_repair(config: Config) -> None:
-    """In some seeds, turn on repair with timeouts so short that it overlaps the other faults."""
-    chance = random.Random(f"{config.seed}/repair")
-    if chance.random() >= REPAIR_SHARE:
+def _draw_few_bookies(config: Config) -> None:
+    """In some seeds, let a needed bookie return while the last owner creates its ledgers."""
+    chance = random.Random(f"{config.seed}/last owner")
+    if config.workload != "log" or chance.random() >= FEW_BOOKIES_SHARE:
         return
-    config.has_racks = random.Random(f"{config.seed}/racks").random() < 0.4
-    config.repair = RepairLimits(
+    config.bookie_count = 3
+    config.quorums = Quorums(3, 3, 2)
+    config.max_ledger_entries = 1_000
+    config.gap_s /= 8  # so that publishing ends with the faults, and no roll follows
+    config.repair = _repair_limits(chance)
+    config.faults = [
+        PlannedFault(0.5, "kill_bookie", config.fault_phase_s),
+        PlannedFault(chance.uniform(0.5, 3.0), "move_owner", 0.1),
+        PlannedFault(config.fault_phase_s - chance.uniform(0.1, 0.5), "slow_takeover", 0.5),
+    ]
+
+
+def _repair_limits(chance: random.Random) -> RepairLimits:
+    return RepairLimits(
         lost_after_s=chance.choice((0.1, 0.5)),
         check_interval_s=0.2,
         audit_interval_s=2.0,
         close_timeout_s=chance.choice((0.3, 2.0)),
         scrub_interval_s=6.0,
     )
+
+
+def _draw_repair(config: Config) -> None:
+    """In some seeds, turn on repair with timeouts so short that it overlaps the other faults."""
+    chance = random.Random(f"{config.seed}/repair")
+    if config.repair or chance.random() >= REPAIR_SHARE:
+        return
+    config.has_racks = random.Random(f"{config.seed}/racks").random() < 0.4
+    config.repair = _repair_limits(chance)
     if config.faults[0].kind not in ("set_back_metadata", "set_back_disk", "lagging_replica"):
         config.faults += [
             PlannedFault(chance.uniform(0.5, 3.5), kind, chance.uniform(0.5, 2.0))
@@ -298,6 +322,12 @@ def _draw_schedule(config: Config) -> None:
         )
         for _ in range(chance.choice((0, 2, 6)))
     ]
+
+
+def draw_slow_merges(config: Config) -> None:
+    """In some seeds, let a merge last until the messages of its runs have been delivered."""
+    if config.seed % SLOW_MERGES_EVERY == 5:
+        config.store.merge_delay_s = random.Random(f"{config.seed}/merges").uniform(2.0, 4.0)
 
 
 def _draw_quorums(chance: random.Random, bookie_count: int) -> Quorums:

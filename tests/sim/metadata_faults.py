@@ -49,6 +49,18 @@ class MetadataFaults:
 
         return undo
 
+    def _slow_takeover(self) -> Undo | None:
+        """Start a takeover whose new ledgers are created long after their bookies were chosen."""
+        if not self._world.move_owner():
+            return None
+        times = self._world.service.times
+        times.create_delay_s = self._chance.uniform(0.8, 1.5)
+
+        def undo() -> None:
+            times.create_delay_s = 0.0
+
+        return undo
+
     def _lagging_replica(self) -> Undo | None:
         """Serve stale metadata to a bookie while new ledgers are created."""
         bookie = self._chance.choice(self._world.bookies)

@@ -50,6 +50,10 @@ class StoreTimes:
     deadline_s: float = 1.0
     loss_chance: float = 0.0
     session_timeout_s: float = 2.0
+    create_delay_s: float = 0.0
+    """The time until a request to create a node is sent."""
+    merge_delay_s: float = 0.0
+    """The same for a schedule's merge, which creates a ledger before it reads its runs."""
 
 
 class Node:
@@ -448,6 +452,10 @@ class SimStore:
         return record
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
+        times = self._service.times
+        is_merge = asyncio.current_task().get_name() == "schedule merge"
+        if delay_s := times.merge_delay_s if is_merge else times.create_delay_s:
+            await asyncio.sleep(delay_s)
         version: int = await self._call("create", path, value, ephemeral)
         return version
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.sim.backups.cluster import RestoringClusterWorld
 from tests.sim.compaction.world import CompactionWorld
-from tests.sim.config import draw
+from tests.sim.config import draw, draw_slow_merges
 from tests.sim.half_messages.world import HalfMessageWorld
 from tests.sim.kafka.share_world import ShareWorld
 from tests.sim.kafka.world import KafkaWorld
@@ -61,6 +61,7 @@ def build(
     config = draw(seed, chosen)
     if chosen == "log":
         return LogWorld(config, keep_trace)
+    draw_slow_merges(config)
     return RestoringClusterWorld(config, keep_trace)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
@@ -29,9 +30,11 @@ from tests.sim.kafka.clients import (
     cut_off_from_bookies,
     take,
 )
+from tests.sim.processes import Process
 from tests.sim.resize.broker import call
 
 RESETS_AFTER_HEAL = 4
+Wait = Callable[[Process], Awaitable[None]]
 
 
 class Resetter(Client):
@@ -55,7 +58,7 @@ class Resetter(Client):
         target = ResetTarget(OFFSET, offset, NAME)
         try:
             previewed = await self._call(
-                broker, 0.0, "preview_reset", "public/default", GROUP, target
+                broker, partial(_sleep, 0.0), "preview_reset", "public/default", GROUP, target
             )
         except ResourceNotFound:
             world.consumers_stop = bool(committed)  # without a commit, the group ends with them
@@ -78,22 +81,36 @@ class Resetter(Client):
 
     async def _reset(self, broker: str, previewed: OffsetReset, delay_s: float) -> None:
         confirmed = self.reference.resetting(previewed.changes[0].new_offset)
-        await self._call(broker, delay_s, "reset", previewed)
-        confirmed()
+        is_overtaken = False
 
-    async def _call(self, broker: str, delay_s: float, method: str, *arguments):
+        async def wait(process: Process) -> None:
+            nonlocal is_overtaken
+            has_commit = self.reference.watch_commits()
+            await _sleep(delay_s, process)
+            is_overtaken |= has_commit()
+
+        await self._call(broker, wait, "reset", previewed)
+        confirmed()
+        if is_overtaken:
+            self.reference.violations.append("K5 a reset replaced a commit made during its checks")
+
+    async def _call(self, broker: str, wait: Wait, method: str, *arguments):
         async def work(there):
             with acting_as(SYSTEM):
-                return await getattr(_groups(there, delay_s), method)(*arguments, only_here=True)
+                return await getattr(_groups(there, wait), method)(*arguments, only_here=True)
 
         return await call(self.network, Address(broker, BROKER_PORT), work)
 
 
-def _groups(process, delay_s: float) -> RoutedGroups:
-    """Return a broker's admin calls on groups. Its questions to the partition take `delay_s`."""
+async def _sleep(delay_s: float, process: Process) -> None:
+    await process.clock.sleep(delay_s)
+
+
+def _groups(process, wait: Wait) -> RoutedGroups:
+    """Return a broker's admin calls on groups. It calls `wait` before it asks the partition."""
 
     async def locate(address: str, topic: str, query):
-        await process.clock.sleep(delay_s)
+        await wait(process)
         return await call(
             process.network,
             Address.parse(address),

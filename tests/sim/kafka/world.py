@@ -60,6 +60,8 @@ class Reference:
     _reset_offsets: set[int] = field(default_factory=set)
     _resets_seen: int = 0
     _commits_sent: int = 0
+    _newest_confirmed: int = 0
+    """The number of the last commit that was confirmed, in the order of sending."""
     _reset_after: int | None = None
     """The number of commits that were sent before the last confirmed reset."""
 
@@ -77,14 +79,21 @@ class Reference:
     def committing(self, offset: int) -> Callable[[], None]:
         """Note a member's request. Return what to call when it is confirmed."""
         self._commits_sent += 1
+        number = self._commits_sent
         seen = self._resets_seen
 
         def confirmed() -> None:
+            self._newest_confirmed = max(self._newest_confirmed, number)
             self.committed = max(self.committed, offset)
             if seen == self._resets_seen:
                 self._floor = max(self._floor, offset)
 
         return confirmed
+
+    def watch_commits(self) -> Callable[[], bool]:
+        """Return a function that tells whether a commit was sent and confirmed from now on."""
+        sent = self._commits_sent
+        return lambda: self._newest_confirmed > sent
 
     def member_committed(self, generation: int, *, after: list[int]) -> None:
         """Check a confirmed commit against the generations that committed before it was sent."""
