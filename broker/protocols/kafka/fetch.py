@@ -41,6 +41,8 @@ from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from tenants.acl_index import DESCRIBE
 
+FULL_FETCH_EPOCHS: Final = (0, -1)
+"""A fetch with such an epoch names all its partitions, whatever its session is (KIP-227)."""
 MAX_WAIT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
 COLD_WAIT_S: Final = 0.5
@@ -347,7 +349,7 @@ class Fetches:
 
     async def fetch(self, request: FetchRequest) -> FetchResponse:
         """Respond with session id 0, which makes the client name all partitions each time."""
-        if request.session_id:
+        if request.session_id and request.session_epoch not in FULL_FETCH_EPOCHS:
             return FetchResponse(error=Code.FETCH_SESSION_ID_NOT_FOUND)
         client = self._client
         ready = Ready()

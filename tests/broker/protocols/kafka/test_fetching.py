@@ -309,3 +309,18 @@ async def test_a_fetch_reports_a_throttle_time_only_if_all_its_partitions_wait(r
     mixed.topics = [*mixed.topics, *wire.fetch("free", [0]).topics]
 
     assert [(await raw.call(one)).throttle_ms for one in (limited, mixed)] == [1_000, 0]
+
+
+async def test_only_an_incremental_fetch_needs_its_session(raw):
+    await raw.create("t")
+    await raw.produce("t", batch(b"a"))
+    request = wire.fetch("t", [0])
+    request.session_id = 4711
+
+    for epoch in (0, -1):
+        request.session_epoch = epoch
+        response = await raw.call(request)
+        assert (response.error, response.session_id) == (Code.NONE, 0)
+        assert wire.values_in(response.topics[0].partitions[0].records) == {0: b"a"}
+    request.session_epoch = 1
+    assert (await raw.call(request)).error == Code.FETCH_SESSION_ID_NOT_FOUND
