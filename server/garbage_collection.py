@@ -96,7 +96,8 @@ class GarbageCollector:
         size_bytes = resident_bytes()
         self._live_bytes = min(self._live_bytes, size_bytes)
         if blocks > max_blocks or size_bytes > self._live_bytes + GROWTH_BYTES:
-            if blocks <= MAX_BLOCKS:
+            # Python counts no blocks with another allocator, such as PYTHONMALLOC=malloc.
+            if sys.getallocatedblocks() and blocks <= MAX_BLOCKS:
                 gc.collect()
             else:
                 await _collect_in_turns()

@@ -62,6 +62,22 @@ def test_a_small_cycle_with_a_large_message_is_collected() -> None:
     """)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+def test_a_heap_of_unknown_size_is_collected_in_turns(monkeypatch) -> None:
+    monkeypatch.setenv("PYTHONMALLOC", "malloc")
+    run("""
+        garbage_collection.GROWTH_BYTES = 8 << 20
+        collector = GarbageCollector()
+        request = old_garbage(0)
+        request().message = b"x" * (16 << 20)
+        generations = set()
+        gc.callbacks.append(lambda phase, info: generations.add(info["generation"]))
+        asyncio.run(collector.collect_if_grown())
+        assert request() is None
+        assert 2 not in generations
+    """)
+
+
 def test_a_heap_is_collected_again_only_after_it_has_grown_by_half() -> None:
     run("""
         collector, live = GarbageCollector(), Topic(500_000)
