@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import mmap
+import os
+import re
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Final, NamedTuple
 
 BUDGET_WITHOUT_LIMIT_BYTES: Final = 512 << 20
 MIN_BUDGET_BYTES: Final = 32 << 20
@@ -19,23 +21,30 @@ _UNLIMITED_BYTES: Final = 1 << 60
 """Version 1 of control groups reports a number near 2**63 for a group without a limit."""
 
 
+class _Limit(NamedTuple):
+    size_bytes: int
+    is_shared: bool
+
+
 def default_memory_budget(root: Path = Path("/"), *, servers: int = 1) -> int:
     """Return the budget of a server whose `memory_budget_bytes` is not set.
 
-    In a standalone, two `servers` share the limit.
+    In a standalone, two `servers` share the limit. Only a limit of the process's own group can
+    raise the budget, because other processes share the groups above it, and the machine.
     """
-    limit_bytes = memory_limit(root)
-    if limit_bytes is None:
+    limits = [*_limits(root)]
+    if not limits:
         return BUDGET_WITHOUT_LIMIT_BYTES
-    budget_bytes = max((limit_bytes - BASE_BYTES) // COPIES, limit_bytes // MIN_SHARE)
-    return max((budget_bytes // servers) >> 20 << 20, MIN_BUDGET_BYTES)
+    limit_bytes = min(limit.size_bytes for limit in limits)
+    budget_bytes = max((limit_bytes - BASE_BYTES) // COPIES, limit_bytes // MIN_SHARE) // servers
+    if all(limit.is_shared for limit in limits):
+        budget_bytes = min(budget_bytes, BUDGET_WITHOUT_LIMIT_BYTES)
+    return max(budget_bytes >> 20 << 20, MIN_BUDGET_BYTES)
 
 
 def memory_limit(root: Path = Path("/")) -> int | None:
-    """Return the lowest memory limit of this process's control group and the groups above it."""
-    texts = [_read(file) for file in _limit_files(root)]
-    limits = [int(text) for text in texts if text.isdecimal()]
-    return min((limit for limit in limits if limit < _UNLIMITED_BYTES), default=None)
+    """Return the lowest limit of this process's control group, those above it, and the machine."""
+    return min((limit.size_bytes for limit in _limits(root)), default=None)
 
 
 def resident_bytes() -> int:
@@ -44,7 +53,16 @@ def resident_bytes() -> int:
     return int(pages[1]) * mmap.PAGESIZE if pages else 0
 
 
-def _limit_files(root: Path) -> Iterator[Path]:
+def _limits(root: Path) -> Iterator[_Limit]:
+    if machine_kib := _field(root / "proc/meminfo", "MemTotal:"):
+        yield _Limit(int(machine_kib) << 10, is_shared=True)
+    for text, is_shared in _group_limits(root):
+        if text.isdecimal() and int(text) < _UNLIMITED_BYTES:
+            yield _Limit(int(text), is_shared)
+
+
+def _group_limits(root: Path) -> Iterator[tuple[str, bool]]:
+    """Yield the text of each limit of the control groups, and whether a higher group has it."""
     for line in _read(root / "proc/self/cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         if not controllers:
@@ -57,9 +75,18 @@ def _limit_files(root: Path) -> Iterator[Path]:
             continue
         # A container may see the host's path, although its own group is mounted at the top.
         group = PurePosixPath(path.lstrip("/"))
-        for folder in [group, *group.parents]:
+        folders = [mount / one for one in (group, *group.parents) if os.path.isdir(mount / one)]
+        for folder in folders:
             for name in names:
-                yield mount / folder / name
+                yield _read(folder / name), folder != folders[0]
+        if controllers and folders:  # version 1 also reports the groups that a container cannot see
+            yield _field(folders[0] / "memory.stat", "hierarchical_memory_limit"), True
+
+
+def _field(file: Path, name: str) -> str:
+    """Return the number after `name` in a file with one name on each line, or an empty string."""
+    found = re.search(rf"^{name}\s+(\d+)", _read(file), re.MULTILINE)
+    return found[1] if found else ""
 
 
 def _read(file: Path) -> str:
