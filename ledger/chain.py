@@ -54,6 +54,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import EntryId, LedgerId
 from metadata.levels import LONG_STRIPES
+from metadata.store import QuotaExceeded
 
 OnAppended = Callable[[Position | LedgerError], None]
 """The callback of an append. Callbacks run once each, in the order of the appends.
@@ -665,7 +666,7 @@ class LedgerChain:
                 writer = await self._ledgers.create(
                     self._quorums(), self._properties, reserved, self.stripes.stripe_entries
                 )
-            except (NotEnoughBookies, ConnectionLoss) as error:
+            except (NotEnoughBookies, ConnectionLoss, QuotaExceeded) as error:
                 if not self._pending and self._snapshot is None:
                     break
                 self._waiting_for = f"{self._name} cannot open a ledger: {error}"

@@ -9,6 +9,7 @@ from magnetar.errors import BadVersion, ConnectionLoss
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata, LedgerRepository
+from metadata.store import QuotaExceeded
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +58,7 @@ class LedgerRecords:
                 return await self.repository.update(metadata, version)
             except BadVersion:
                 return Conflict(*await self.read(metadata.ledger_id))
-            except ConnectionLoss:
+            except (ConnectionLoss, QuotaExceeded):
                 pause_s = await self._pause(pause_s)
 
     async def _pause(self, pause_s: float) -> float:

@@ -23,6 +23,7 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, LedgerId
 from magnetar.runtime.clock import Clock
+from metadata.store import QuotaExceeded
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
@@ -183,7 +184,7 @@ class OwnedTopic:
         while self._fenced is None:
             try:
                 return await self._topics.scheduled.mark(self.record.name, ledger_id)
-            except ConnectionLoss:
+            except (ConnectionLoss, QuotaExceeded):
                 await self._clock.sleep(pause_s)
                 pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
             except (AlreadyClosed, SessionExpired) as error:
@@ -260,6 +261,8 @@ class OwnedTopic:
                 return await self._topics.update(wanted, self._version)
             except ConnectionLoss:
                 lost = True
+            except QuotaExceeded:
+                pass  # the owner keeps the topic, and waits for room as it waits for a connection
             except BadVersion:
                 if not lost:
                     raise

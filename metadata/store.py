@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, Protocol
 
-from magnetar.errors import InvalidArgument, NotFound
+from magnetar.errors import InvalidArgument, MetadataError, NotFound
 
 _PLAIN_PATH: Final = re.compile(r"(/(?!\.\.?(/|$))[ -.0-~]+)+")
 """Matches the valid paths that are ASCII, much faster than the checks that name a problem."""
@@ -56,6 +56,10 @@ class Guard:
     version: int
     outer: Guard | None = None
     """A second condition, whose node is only checked. It reveals that `path` was recreated."""
+
+
+class QuotaExceeded(MetadataError):
+    """The store refused a write because of a quota. It can succeed once there is room again."""
 
 
 class SessionState(Enum):

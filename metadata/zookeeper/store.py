@@ -61,6 +61,7 @@ from metadata.store import (
     Cancel,
     Guard,
     KnownVersion,
+    QuotaExceeded,
     Record,
     SessionState,
     check_path,
@@ -95,8 +96,12 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
     (kazoo_errors.SessionExpiredError, SessionExpired),
     (kazoo_errors.NoAuthError, Unauthorized),
     (kazoo_errors.AuthFailedError, Unauthorized),
+    (kazoo_errors.QuotaExceededError, QuotaExceeded),
 )
-_NO_ACCESS: Final = "; give --metadata-credentials with a user that has access to this cluster"
+_REMEDIES: Final[dict[type[MagnetarError], str]] = {
+    Unauthorized: "; give --metadata-credentials with a user that has access to this cluster",
+    QuotaExceeded: "; raise the hard quota of this cluster's nodes with ZooKeeper's setquota",
+}
 _WRONG_LOGIN: Final = (
     "ZooKeeper refused the user or password of --metadata-credentials; the section Server of its"
     ' JAAS file must have user_NAME="PASSWORD". ZooKeeper 3.9.6 and newer refuse every password'
@@ -126,7 +131,7 @@ def translate(error: BaseException, path: str) -> MagnetarError:
     for theirs, ours in _ERRORS:
         if isinstance(error, theirs):
             text = f"ZooKeeper refused {path}: {type(error).__name__} {error}".rstrip()
-            return ours(text + (_NO_ACCESS if ours is Unauthorized else ""))
+            return ours(text + _REMEDIES.get(ours, ""))
     return ConnectionLoss(
         f"the outcome of the request for {path} is unknown: {type(error).__name__} {error}"
     )
@@ -309,7 +314,7 @@ class ZooKeeperStore:
 
     async def get(self, path: str) -> Record:
         value, stat = await self._read(self._get, path)
-        return Record(value, stat.version)
+        return Record(value or b"", stat.version)  # other programs can store null
 
     async def children(self, path: str) -> list[str]:
         names = await self._read(self._list, path)

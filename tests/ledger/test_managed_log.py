@@ -28,6 +28,7 @@ from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration
 from metadata.ledgers import LedgerState
+from metadata.store import QuotaExceeded
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import TopicRecord
 from tests.ledger.cluster import TOPIC, Results, append, cluster, read_all
@@ -201,6 +202,33 @@ async def test_a_ledger_changed_after_its_creation_was_lost_is_replaced(monkeypa
 
         assert not fenced and await read_all(log) == numbered(1)
         assert len([one async for one in made.ledgers.list()]) == 2
+
+
+async def test_a_log_waits_while_a_quota_refuses_its_metadata(monkeypatch) -> None:
+    async with cluster("k1", "k2", "k3") as made:
+        await made.create_topic()
+        log, fenced = await made.open_log("b1")
+        store, refused = made.ledgers.store, set()
+
+        def refusing_once(write):
+            async def call(path, *arguments, **options):
+                folder = write.__name__, path.rpartition("/")[0][:14]
+                if folder not in refused:
+                    refused.add(folder)
+                    raise QuotaExceeded(path)
+                return await write(path, *arguments, **options)
+
+            return call
+
+        monkeypatch.setattr(store, "create", refusing_once(store.create))
+        monkeypatch.setattr(store, "put", refusing_once(store.put))
+        results = Results()
+        log.append(b"entry 0", results)
+        await results.wait(1)
+
+        assert not fenced and await read_all(log) == numbered(1)
+        await log.close()
+        assert {("create", "/ledgers/by-id"), ("put", "/ledgers/by-id")} < refused
 
 
 async def test_a_ledger_recovered_before_its_first_entry_fences_the_log(monkeypatch) -> None:

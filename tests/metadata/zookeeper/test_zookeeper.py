@@ -22,7 +22,7 @@ from metadata.bookies import BookieRegistration, BookieRepository
 from metadata.cas import put_settled
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerRepository, LedgerState
 from metadata.open import open_store
-from metadata.store import ABSENT, MAX_VALUE_BYTES, Guard, Record, SessionState
+from metadata.store import ABSENT, MAX_VALUE_BYTES, Guard, QuotaExceeded, Record, SessionState
 from metadata.zookeeper.kazoo_requests import MultiRead, RemoveWatches
 from metadata.zookeeper.store import ZooKeeperStore
 from tests.metadata.memory_network import MemoryNetwork
@@ -32,6 +32,7 @@ from tests.zookeeper_server import ZooKeeperServer
 CONNECTED, SUSPENDED, LOST = SessionState.CONNECTED, SessionState.SUSPENDED, SessionState.LOST
 SESSION_TIMEOUT_S = 6.0
 """A suspended store has a third of this time to reconnect, also on a busy machine."""
+HARD_QUOTA = b"count=-1,bytes=-1=;byteHardLimit=100;countHardLimit=-1"
 
 _chroots = itertools.count()
 
@@ -514,3 +515,36 @@ async def test_a_folder_that_is_created_again_at_once_is_still_watched(store, zo
     await store.create("/folder/child", b"")
 
     await asyncio.wait_for(changed.wait(), 30)
+
+
+async def test_a_null_value_is_read_as_empty(store: ZooKeeperStore) -> None:
+    await asyncio.to_thread(store._client.create, f"{store.chroot}/foreign", None)
+    await store.create("/own", b"value")
+
+    alone = await store.get("/foreign")
+    together, _ = await asyncio.gather(store.get("/foreign"), store.get("/own"))
+
+    assert alone == together == Record(b"", 0)
+
+
+@pytest.mark.extended
+async def test_a_write_above_a_hard_quota_is_refused(zookeeper: ZooKeeperServer, tmp_path) -> None:
+    server = ZooKeeperServer(tmp_path, java_options=["-Dzookeeper.enforceQuota=true"])
+    await asyncio.to_thread(server.start)
+    try:
+        async with contextlib.AsyncExitStack() as stack:
+            store = await _connect(server, "")
+            stack.push_async_callback(store.close)
+            await store.create("/limited", b"")
+            await store.create("/zookeeper/quota/limited/zookeeper_limits", HARD_QUOTA)
+            await store.create("/zookeeper/quota/limited/zookeeper_stats", b"count=0,bytes=0")
+
+            with pytest.raises(QuotaExceeded, match="raise the hard quota"):
+                await store.create("/limited/large", bytes(101))
+            with pytest.raises(QuotaExceeded, match="raise the hard quota"):
+                await put_settled(store, "/limited", bytes(101), 0)
+
+            assert await store.get("/limited") == Record(b"", 0)
+            assert await store.children("/limited") == []
+    finally:
+        server.kill()
