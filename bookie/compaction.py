@@ -126,7 +126,8 @@ class Compactor:
         self._live_ratio = live_ratio
         self._disk_ratio = disk_ratio
         self._max_victims = max_victims
-        self._unmovable: set[FileId] = set()
+        self._unmovable: dict[FileId, tuple[LedgerId, EntryId, Location]] = {}
+        """For each file that was kept, the damaged entry that could not be copied."""
         self._lock = asyncio.Lock()
 
     def _new_pace(self) -> Pace:
@@ -145,7 +146,7 @@ class Compactor:
         damaged = self._known_damage() if self._in_limbo() else frozenset()
         found: list[tuple[float, FileId]] = []
         for file_id in sorted(files.listed):
-            if file_id in self._unmovable or file_id in damaged:
+            if self._is_unmovable(file_id) or file_id in damaged:
                 continue
             if not is_run(file_id) and (
                 file_id >= storage.log.active_file_id
@@ -155,6 +156,11 @@ class Compactor:
                 continue
             found.append((self._live_share(file_id), file_id))
         return [file_id for _, file_id in sorted(found)]
+
+    def _is_unmovable(self, file_id: FileId) -> bool:
+        """Return whether the damaged entry for which this file was kept is still needed."""
+        entry = self._unmovable.get(file_id)
+        return entry is not None and self._is_live(*entry)
 
     def _live_share(self, file_id: FileId) -> float:
         files = self._storage.files
@@ -188,7 +194,7 @@ class Compactor:
             if file_id == storage.log.active_file_id:
                 await self._roll()
             storage.indexer.write_all()
-            self._unmovable.discard(file_id)
+            self._unmovable.pop(file_id, None)
             if (
                 file_id in self._candidates()
                 and storage.files.live_bytes(file_id) <= self._usable_bytes()
@@ -306,7 +312,6 @@ class Compactor:
         for file_id in batch:
             found = await self._live_entries(file_id, ledgers, pace)
             if found is None:
-                self._unmovable.add(file_id)
                 continue
             victims.append(file_id)
             live += found
@@ -376,6 +381,7 @@ class Compactor:
         async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
             if await storage.files.is_damaged(location):
                 _log.error("%s contains a damaged entry and is kept", file_name(file_id))
+                self._unmovable[file_id] = ledger_id, EntryId(entry_ids[0]), location
                 return None
             live.append(_pack_live(ledger_id, EntryId(entry_ids[0]), location))
             await pace.step()
@@ -462,4 +468,5 @@ class Compactor:
         files = self._storage.files
         for file_id in file_ids:
             await files.unlink(file_id)
+            self._unmovable.pop(file_id, None)
         await files.usage.drop_files(kept=files)

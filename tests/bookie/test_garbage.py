@@ -264,6 +264,31 @@ async def test_a_file_with_a_damaged_living_entry_is_never_unlinked() -> None:
         assert (await it.read(3, ledger=2)).status is Status.DAMAGED
 
 
+@pytest.mark.parametrize("remaining", [(), (1,)])
+async def test_a_file_with_a_damaged_entry_goes_once_that_entry_is_deleted(remaining) -> None:
+    async with harness(SMALL_FILES) as it:
+        for ledger in (1, 2, 3):
+            await it.fill(4, ledger=ledger)
+        await it.fill(40, ledger=3, first=4)
+        await it.fill(1, ledger=3, first=44)
+        assert await it.storage.states.delete_ledger(LedgerId(3))
+        await it.indexed()
+        name = it.disk.names("log-")[0]
+        it.disk.rot(name, it.disk.files[name].content.find(bytes(request(3, ledger=2).body)))
+        compactor = Compactor(it.storage, random.Random(1))
+        await compactor.compact()
+        assert name in it.disk.names()
+
+        for ledger in {1, 2}.difference(remaining):
+            assert await it.storage.states.delete_ledger(LedgerId(ledger))
+        await it.indexed()
+        await compactor.compact()
+
+        assert name not in it.disk.names()
+        for ledger in remaining:
+            assert len(await it.bodies(0, 100, ledger=ledger)) == 4
+
+
 @pytest.mark.parametrize("index_lost", [False, True])
 async def test_a_file_with_an_unreadable_region_stays_unless_the_index_knows_its_contents(
     index_lost: bool,
