@@ -440,7 +440,49 @@ class TopicCatalog:
                 await self._topics.create(
                     TopicRecord(name.full, created_ms=now_ms, properties=pairs)
                 )
+            try:
+                # A deletion lists the topics after it has deleted the namespace, so at least one
+                # of the two calls sees the other's write. The cache could be too old for that.
+                await NamespaceRepository(self._store).get(name.tenant, name.namespace)
+            except NotFound:
+                if await self._withdraw(name, now_ms):
+                    raise NamespaceNotFound(name.tenant, name.namespace) from None
         await self.notify_changed(name)
+
+    async def _withdraw(self, name: TopicName, created_ms: int) -> bool:
+        """Delete a topic that was just created, unless it is in use. Return whether it is gone."""
+        try:
+            record = await self._partitioned.read(name.full)
+            if record.created_ms != created_ms:
+                return True
+            if isinstance(record, TopicRecord):
+                return await self._delete_if_unowned(name)
+            if await self._has_partitions(name):
+                return False
+            await self.close_partitions(name)
+            # If a partition was created before the mark, the scan finishes this deletion.
+            if not await self._has_partitions(name):
+                await self.forget_topic(name)
+        except (NotFound, TopicNotFound):
+            pass
+        return True
+
+    async def _has_partitions(self, name: TopicName) -> bool:
+        names = await self._topics.list(name.tenant, name.namespace)
+        return any(one.startswith(name.full + PARTITION_MARK) for one in names)
+
+    async def _delete_if_unowned(self, name: TopicName) -> bool:
+        """Delete the record of a topic that no broker has loaded, and return whether it is gone."""
+        try:
+            record, version = await self._topics.get(name.full)
+            if record.owner is not None:
+                return False
+            await self._topics.delete(name.full, version)
+        except BadVersion:
+            return False
+        except NotFound:
+            pass
+        return True
 
     async def _obtain_partition(
         self, name: TopicName, policies: TopicPolicies, must_exist: bool
@@ -453,10 +495,7 @@ class TopicCatalog:
             # A deletion that began meanwhile may have looked for partitions before this one.
             await self._check_partition(name, policies, must_exist)
         except TopicNotFound:
-            with contextlib.suppress(NotFound, BadVersion):
-                record, version = await self._topics.get(name.full)
-                if record.owner is None:
-                    await self._topics.delete(name.full, version)
+            await self._delete_if_unowned(name)
             raise
         try:
             return await self._topics.peek(name.full)

@@ -13,6 +13,7 @@ from magnetar.topic import TopicName
 from metadata import paths
 from metadata.tenants import NamespaceRecord, NamespaceRepository, TenantRecord, TenantRepository
 from metadata.topics import TopicRecord, TopicRepository
+from tenants.administration import TenantAdministration
 from tenants.errors import NamespaceNotFound
 from tenants.policies import TopicPolicies
 from tests.broker.world import TOPIC, Node, Publisher, world
@@ -205,6 +206,45 @@ async def test_no_partition_comes_into_being_while_the_topic_is_deleted() -> Non
             await catalog.close_partitions(ORDERS)
         await catalog.create_topic(ORDERS)
         assert (await node.broker.lookup(SYSTEM, TOPIC)).partitions == 0
+
+
+@pytest.mark.parametrize("partitions", [None, 0, 2])
+async def test_a_deleted_namespace_keeps_no_topic_made_meanwhile(partitions: int | None) -> None:
+    async with world() as made:
+        node = await made.broker()
+        store = PausedStore(node.session)
+        slow = TopicCatalog(store, node.broker.parts.metadata_cache, node.resolver, node.clock)
+        pause = store.pause("create", paths.topic(TOPIC))
+        creating = asyncio.create_task(
+            slow.obtain(ORDERS) if partitions is None else slow.create_topic(ORDERS, partitions)
+        )
+        await pause.reached.wait()
+
+        await TenantAdministration(node.session).delete_namespace("public", "default")
+        pause.release()
+
+        with pytest.raises(NamespaceNotFound):
+            await creating
+        assert await TopicRepository(node.session).list("public", "default") == []
+        assert await names(node) == []
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+async def test_a_topic_in_use_stays_while_a_deletion_restores_its_namespace(partitions) -> None:
+    async with world() as made:
+        node = await made.broker()
+        store, namespaces = PausedStore(node.session), NamespaceRepository(node.session)
+        slow = TopicCatalog(store, node.broker.parts.metadata_cache, node.resolver, node.clock)
+        pause = store.pause("get", paths.namespace("public", "default"))
+        creating = asyncio.create_task(slow.create_topic(ORDERS, partitions))
+        await pause.reached.wait()
+        await Publisher.open(node, topic=partition(1) if partitions else TOPIC)
+
+        await namespaces.delete("public", "default")
+        pause.release()
+        await creating
+
+        assert await names(node) == [CatalogTopic(TOPIC, partitions)]
 
 
 @pytest.mark.parametrize("operation", ["create", "get"])
