@@ -47,10 +47,10 @@ def encryption_keys(tmp_path_factory) -> dict[str, str]:
     return {"PRIVATE_KEY": str(private), "PUBLIC_KEY": str(public)}
 
 
-@pytest.mark.parametrize(("language", "scenario"), programs.scenarios())
-def test_scenario(deployment, language, scenario, encryption_keys, runner):
+@pytest.mark.parametrize(("client", "scenario"), programs.scenarios())
+def test_scenario(deployment, client, scenario, encryption_keys, runner):
     if scenario.lower().startswith("token") and not deployment.key:
         pytest.skip("this deployment has no tokens")
-    settings = deployment.new_namespace(f"{language}-{scenario}") | encryption_keys
+    settings = deployment.new_namespace(f"{client}-{scenario}") | encryption_keys
 
-    assert runner.passes(language, scenario, settings, deployment)
+    assert runner.passes(client, scenario, settings, deployment)

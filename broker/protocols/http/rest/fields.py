@@ -38,7 +38,8 @@ def check_fields(
     """Raise HTTP error 501 for an unsupported Pulsar feature, or 400 for an unknown field name.
 
     An unknown name is tolerated if its value is empty or the request only reads. However, a name
-    that looks like a misspelling of a known name is always rejected.
+    that looks like a misspelling of a known name is rejected unless its value is null, because
+    newer clients send their new fields as null.
     """
     unknown = [name for name in given if name not in known and name not in defaults]
     if len(unknown) > MAX_UNKNOWN:
@@ -59,6 +60,8 @@ def check_fields(
                         f"Magnetar does not support {name} = {str(value)[:MAX_SHOWN]}; leave it out"
                     )
                 )
+            continue
+        if value is None:
             continue
         name = name[:MAX_SHOWN]
         near = get_close_matches(name, known, 1, cutoff=0.8)

@@ -296,11 +296,13 @@ class NamespacePolicies(Checked):
         **dict.fromkeys(
             (
                 "allowed_clusters",
+                "allowed_topic_property_keys_for_metrics",
                 "antiAffinityGroup",
                 "clusterDispatchRate",
                 "entryFilters",
                 "replicatorDispatchRate",
                 "resource_group_name",
+                "scalableTopicAutoScalePolicy",
             ),
             (),
         ),
@@ -319,6 +321,7 @@ class NamespacePolicies(Checked):
             ),
             ANY_VALUE,
         ),
+        "is_allow_auto_update_schema_with_replicator": (True,),
         "subscription_auth_mode": ("None",),
         "subscription_types_enabled": ALL_SUBSCRIPTION_TYPES,
         "deduplicationSnapshotIntervalSeconds": (0,),

@@ -22,6 +22,7 @@ def retention(minutes, size):
     return {"retentionTimeInMinutes": minutes, "retentionSizeInMB": size}
 
 
+WITH_REPLICATOR = "is_allow_auto_update_schema_with_replicator"
 REFUSED = [
     ("POST", f"{SPACE}/retention", {"retentionSizeInMB": 1000}, 400, "retentionTimeInMinutes"),
     ("POST", f"{SPACE}/retention", {}, 400, "retentionTimeInMinutes"),
@@ -94,6 +95,7 @@ REFUSED = [
     ("DELETE", f"{TOPIC}/permissions/app", None, 404, "it has one on public/default"),
     ("DELETE", f"access/revoked/{'0' * 32}", None, 404, "not revoked"),
     ("GET", f"{TOPIC}/retention?aplied=true", None, 400, "did you mean applied"),
+    ("PUT", "namespaces/public/new", {WITH_REPLICATOR: False}, 501, WITH_REPLICATOR),
 ]
 
 
@@ -130,6 +132,12 @@ async def test_refused_calls_change_nothing():
         assert await state() == before
         async with Client(f"magnetar://{call.node.address}") as client:
             await (await client.create_producer("plain")).send(b"not terminated")
+
+
+@pytest.mark.parametrize("body", [{WITH_REPLICATOR: True}, {"max_topics_per_namespace_2": None}])
+async def test_a_new_field_that_asks_for_nothing_is_accepted(body):
+    async with rest() as call:
+        assert await call("PUT", "namespaces/public/new", body) == (204, "")
 
 
 async def test_every_route_that_changes_something_refuses_an_unknown_parameter():

@@ -9,10 +9,10 @@ import pytest
 
 from magnetar import Client
 from tests.broker.protocols.http.rest.world import rest
+from tests.interop.pulsar_clients.programs import ADMIN_CLIENTS, Release
 from tests.memory_objects import MemoryObjects
-from tests.programs import needs
 
-JAVA = Path(__file__).parent / "java"
+CALLS = Path(__file__).parent / "admin" / "Calls.java"
 EXPECTED = (
     "retention: RetentionPolicies{retentionTimeInMinutes=60, retentionSizeInMB=100}",
     "no retention: null",
@@ -48,20 +48,9 @@ async def _run(*command: str) -> str:
     return told
 
 
-@pytest.mark.slow
 @pytest.mark.timeout(600)
-@needs("mvn", "java")
-async def test_its_calls_are_served(tmp_path: Path) -> None:
-    libraries = tmp_path / "libraries"
-    await _run(
-        "mvn",
-        "--batch-mode",
-        "--quiet",
-        "--file",
-        str(JAVA / "pom.xml"),
-        "dependency:build-classpath",
-        f"-Dmdep.outputFile={libraries}",
-    )
+@pytest.mark.parametrize("release", ADMIN_CLIENTS.values(), ids=ADMIN_CLIENTS)
+async def test_its_calls_are_served(release: Release) -> None:
     async with (
         rest(object_store=MemoryObjects()) as call,
         Client(f"magnetar://{call.node.address}") as client,
@@ -74,8 +63,8 @@ async def test_its_calls_are_served(tmp_path: Path) -> None:
             "java",
             "-XX:TieredStopAtLevel=1",
             "-cp",
-            libraries.read_text().strip(),
-            str(JAVA / "Calls.java"),
+            release.class_path(),
+            str(CALLS),
             call.base,
             "persistent://public/default/used",
         )
