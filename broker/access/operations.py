@@ -397,6 +397,7 @@ _ENTRIES: Final = (
             "schemas.configure",
             "schemas.delete",
             "topics.compact",
+            "topics.forget_producers",
             "topics.offload",
             "topics.unload",
         ],

@@ -192,7 +192,7 @@ class Topic:
         if await has_dead_letters(self.state, self.log):
             self._has_dead_letters, self.policies = True, self.policies.for_dead_letters()
         await self.schedule.load()
-        self.state.sources.add_names(self.state.schedule.sources.names)
+        self.state.sources.add_names(self.state.schedule.sources)
         self.state.sources.mark_all_idle(self._clock.wall_ms())
         self.refuse_if_closing()
         await self.replication.load()

@@ -424,6 +424,17 @@ class TopicState:
         names = self.sources.expire(now_ms, self._limits.automatic_source_idle_ms)
         self.schedule.sources.forget(names)
         self.sources.pack_idle(now_ms, self.schedule.sources)
+        self._write_forgotten(names)
+
+    def forget_names(self, names: tuple[str, ...], on_done: OnDone) -> None:
+        """Delete the deduplication state of these names, which have no batches in flight."""
+        self.checkpoint(lambda _error: None)  # or a replay of the log would bring the names back
+        self.sources.forget(names)
+        self.schedule.sources.forget(names)
+        self._write_forgotten(names)
+        self.checkpoint(on_done)
+
+    def _write_forgotten(self, names: tuple[str, ...]) -> None:
         for start in range(0, len(names), SOURCES_PER_RECORD):
             self.write(
                 SourcesForgotten(names[start : start + SOURCES_PER_RECORD]), lambda _error: None

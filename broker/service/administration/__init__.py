@@ -21,6 +21,7 @@ Modules, in reading order:
 - `resizing`: adds and removes partitions, and deletes those that have drained
 - `patterns`: records subscriptions that select topics by a name pattern
 - `stats`, `merging`: statistics, and their sums over partitions
+- `producer_names`: counts and forgets the producer names that are no longer used
 - `placement`: the bookies that store each fragment of a topic's ledgers
 - `stored_messages`: reads messages without consuming them
 - `backlog_analysis`: counts the messages of a backlog that its filter accepts

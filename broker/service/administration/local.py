@@ -21,6 +21,7 @@ from broker.service.administration.local_operations import LocalOperations
 from broker.service.administration.local_schedule import LocalSchedule
 from broker.service.administration.local_subscriptions import LocalSubscriptions
 from broker.service.administration.places import id_of, position_of
+from broker.service.administration.producer_names import forget_idle_names
 from broker.service.administration.stats import space_value, topic_stats
 from broker.service.administration.stored_messages import message_at, position_at
 from broker.service.administration.transactions.half_messages import LocalHalfMessages
@@ -87,6 +88,10 @@ class LocalTopics:
 
     async def truncate(self, topic: str) -> int:
         return await self._broker.lifecycle.truncate(topic)
+
+    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
+        found = await self._broker.existing_topic(topic)
+        return await forget_idle_names(found, self._clock.wall_ms() - idle_ms, prefix)
 
     async def compact(self, topic: str) -> None:
         await (await self._broker.existing_topic(topic)).compactor.request()

@@ -21,6 +21,7 @@ from broker.service.administration.devices.local import LocalDevices
 from broker.service.administration.groups.local import LocalGroups
 from broker.service.administration.inspection import OwnerTrace, Symptoms, UsageReport
 from broker.service.administration.limits import PAGE_ITEMS_MAX
+from broker.service.administration.producer_names import count_idle_names
 from broker.service.administration.queues.local import FiguresReport, LocalQueues, is_delaying
 from broker.service.administration.search.pace import SearchPace
 from broker.service.administration.search.partition_scan import PartitionScan
@@ -39,7 +40,7 @@ from broker.service.doctor.findings import LAGGING_S, NOTE
 from broker.service.doctor.hold_rules import OTHER_KINDS, is_lagging
 from broker.service.doctor.loss_rules import is_suspicious
 from broker.service.doctor.server_rules import of_event_loop
-from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, UNLOADABLE
+from broker.service.doctor.topic_rules import MQTT_KEPT_BYTES, TOO_MANY_NAMES, UNLOADABLE
 from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.topic_history import OwnerHistory, SeriesKey
@@ -245,7 +246,7 @@ def _rank_of(topic: Topic, now_ms: int) -> tuple[int, int]:
         return _UNATTENDED, backlog
     lags_s = [peer.backlog_seconds for peer in peers if peer.backlog_messages]
     lags_s += _backlog_ages_s(topic, behind, now_ms)
-    if _may_lose_messages(topic, now_ms) or _cannot_offload(topic):
+    if _may_lose_messages(topic, now_ms) or _cannot_offload(topic) or _has_too_many_names(topic):
         lags_s.append(LAGGING_S)
     return (_BEHIND, round(max(lags_s))) if lags_s else (0, 0)
 
@@ -288,6 +289,10 @@ def _backlog_ages_s(topic: Topic, behind: Iterable[Subscription], now_ms: int) -
 def _cannot_offload(topic: Topic) -> bool:
     lacks_store = topic.policies.offloads and not topic.memory and topic.offloader.unavailable
     return bool(topic.offloader.failure or lacks_store)
+
+
+def _has_too_many_names(topic: Topic) -> bool:
+    return len(topic.state.sources) >= TOO_MANY_NAMES and count_idle_names(topic) >= TOO_MANY_NAMES
 
 
 def _may_lose_messages(topic: Topic, now_ms: int) -> bool:

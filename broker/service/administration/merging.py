@@ -116,6 +116,7 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
         groups=_sum_of_groups(partitions),
         holds=_sum_of_holds(partitions),
         duplicates=_sum_of_duplicates(partitions),
+        idle_producer_names=max(one.idle_producer_names for one in partitions),
         offload=_sum_of_offloads(partitions),
         **sums,
     )

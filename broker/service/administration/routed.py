@@ -14,10 +14,11 @@ from broker.service.administration.partitioned_operations import PartitionedOper
 from broker.service.administration.resizing import Resizing
 from broker.service.administration.routed_schedule import RoutedSchedule
 from broker.service.administration.routed_subscriptions import RoutedSubscriptions
-from broker.service.administration.routing import Routing
+from broker.service.administration.routing import Routing, Work
 from broker.service.administration.subscribing import Subscribing
 from broker.topic.schedule.remaining import delayed_messages_error
 from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
+from magnetar.admin.topics import MAX_UINT64
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
@@ -167,6 +168,19 @@ class RoutedTopics:
                 topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
             )
         )
+
+    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
+        """Forget idle producer names, and return their highest number in any partition."""
+
+        def forget(min_idle_ms: int) -> Work[int]:
+            return lambda owner, name: owner.topics.forget_producers(
+                name, min_idle_ms, prefix=prefix
+            )
+
+        if len(await self._routing.names(topic)) > 1:
+            # No name is that old. An owner of an older release refuses before anything has changed.
+            await self._routing.at_partitions(topic, forget(MAX_UINT64), lambda: 0)
+        return max(await self._routing.at_used_partitions(topic, forget(idle_ms), lambda _: 0))
 
     async def compact(self, topic: str) -> None:
         """Start to compact the messages that the topic has now."""

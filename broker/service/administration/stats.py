@@ -10,6 +10,7 @@ from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.features.queues.feature import Queues
 from broker.service.administration.merging import group_of_members
+from broker.service.administration.producer_names import count_idle_names
 from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.retention import space_report
 from broker.topic.retention.backlog_summary import SHOWN_HOLDS
@@ -98,6 +99,7 @@ async def topic_stats(
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=holds,
         duplicates=duplicates,
+        idle_producer_names=count_idle_names(topic),
         queue=queues.own.queue.name
         if (queues := topic.features.get(Queues)) and queues.own
         else "",

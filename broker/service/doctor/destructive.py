@@ -41,6 +41,8 @@ def _inspection_before(finding: Finding) -> str:
             return inspection + command.removeprefix(destructive)
     if command.startswith("cluster decommission "):
         return "admin bookies list"
+    if command.startswith("admin topics forget-producers "):
+        return shlex.join(["admin", "topics", "stats", *shlex.split(command)[3:-1]])
     if command.startswith("admin transactions abort "):
         scope = [f"--namespace={finding.subject.namespace}"] if finding.subject else []
         return shlex.join(["admin", "transactions", "list", *scope])

@@ -73,6 +73,7 @@ class Code(StrEnum):
     MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()
     DUPLICATES_DROPPED = auto()
+    PRODUCER_NAMES = auto()
     COMPACTION_FAILING = auto()
     OFFLOAD_FAILING = auto()
     OBJECT_DELETION_FAILING = auto()

@@ -47,7 +47,7 @@ def of_duplicates(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
             f"{counted(one.messages, 'message')} confirmed but not stored; the last was"
             f" {duration((now_ms - one.last_time_ms) / 1000)} ago",
             "unless it repeats messages on purpose, let its sequence ids keep growing across"
-            " restarts, give each run its own producer name, or turn the policy deduplication off",
+            " restarts, leave out the producer name, or turn the policy deduplication off",
             magnetar("admin policies effective", topic=name),
         )
 

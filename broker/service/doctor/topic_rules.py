@@ -28,6 +28,10 @@ UNLOADABLE: Final = "unloadable"
 MQTT_KEPT_BYTES: Final = 1 << 20
 """The size from which an MQTT topic without a retention is reported."""
 _RATES: Final = ("publish_rate", "dispatch_rate", "subscribe_rate")
+MANY_NAMES: Final = 1_000
+"""The number of idle producer names from which a topic gets a note."""
+TOO_MANY_NAMES: Final = 5_000
+"""The number from which it gets a warning."""
 
 
 def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Finding]:
@@ -42,6 +46,7 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found = [_of_blocked(stats, *reason) for reason in reasons.values()]
     found += _of_state(stats, now_ms)
     found += _of_mqtt(stats)
+    found += _of_producer_names(stats)
     found += offload_rules.of_topic(stats)
     found += loss_rules.of_duplicates(stats, now_ms)
     found += loss_rules.of_skipped_tags(stats, now_ms)
@@ -52,6 +57,21 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
         found += subscription_rules.of_subscription(stats, subscription, now_ms, is_partial)
     found = [replace(one, topic=stats.topic) for one in found if not transactions.explains(one)]
     return iter(offload_rules.without_effects(found))
+
+
+def _of_producer_names(stats: TopicStats) -> Iterator[Finding]:
+    name, count = short_name(stats.topic), stats.idle_producer_names
+    if count >= MANY_NAMES:
+        yield Finding(
+            WARNING if count >= TOO_MANY_NAMES else NOTE,
+            Code.PRODUCER_NAMES,
+            f"{name} remembers many producer names that are not in use, and each makes its loads"
+            " and moves slower",
+            f"{counted(count, 'producer name')} without a connected producer",
+            "let a restarted process use its earlier name, or none; then remove the names that"
+            " will not return",
+            magnetar("admin topics forget-producers", name, "7d"),
+        )
 
 
 def _of_blocked(stats: TopicStats, blocked: Blocked, part: TopicStats) -> Finding:

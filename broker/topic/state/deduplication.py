@@ -18,7 +18,7 @@ from __future__ import annotations
 import marshal
 import zlib
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields
 from operator import attrgetter
 
@@ -257,6 +257,9 @@ class Deduplication:
     def __len__(self) -> int:
         return len(self._sources)
 
+    def __iter__(self) -> Iterator[Source]:
+        return iter(self._sources.values())
+
     def open(self, name: str, epoch: int, *, new_name: bool = False, now_ms: int = 0) -> Source:
         """Register a producer, and return the state of its name, including the epoch to use.
 
@@ -301,15 +304,16 @@ class Deduplication:
             source = self._sources[of.name] = Source(of.name, of.automatic)
         return source
 
-    def add_names(self, names: Iterable[str]) -> None:
-        """Create empty deduplication state for each of these producer names that is unknown.
+    def add_names(self, schedule: Deduplication) -> None:
+        """Add the producer names that the load of the schedule has found.
 
-        Call this on the log's `Deduplication` with the producer names from the schedule. Only the
-        log's `Deduplication` tracks idle times, so a name missing from it would never expire.
+        Only the log's `Deduplication` tracks idle times, so a name missing from it would never
+        expire. A name with a replayed batch was in use after its idle time was stored.
         """
-        for name in names:
-            if name not in self._sources:
-                self._sources[name] = Source(name, name.startswith(AUTOMATIC_PREFIX))
+        for delayed in schedule:
+            source = self.counterpart(delayed)
+            if delayed.changed:
+                source.idle_since_ms = 0
 
     @property
     def names(self) -> list[str]:
@@ -356,6 +360,7 @@ class Deduplication:
         if last > source.last_stored:
             source.store(first, last, ledger_id, entry_id, self._keep, count, transaction_id)
             source.last_pushed = last
+            source.idle_since_ms = 0  # it has reconnected since the last checkpoint
             self._dirty[name] = source
 
     def restore(self, progress: SourceProgress) -> None:
@@ -380,12 +385,12 @@ class Deduplication:
         source.changed.clear()
 
     def mark_all_idle(self, now_ms: int) -> None:
-        """Start the idle time of all broker-generated producer names, so that unused names expire.
+        """Start the idle time of the producer names that were in use at the last checkpoint.
 
         Call this after loading the topic, when no producer is connected yet.
         """
         for source in self._sources.values():
-            if source.automatic and not source.idle_since_ms:
+            if not source.idle_since_ms:
                 self.closed(source, now_ms)
 
     def restart(self, name: str) -> None:
@@ -428,7 +433,8 @@ class Deduplication:
     def pack_idle(self, now_ms: int, schedule: Deduplication) -> None:
         """Compress the batches of some producers that have gone, here and in `schedule`.
 
-        One that was killed is remembered for hours, and one with its own name for ever.
+        One that was killed is remembered for hours, and one with its own name until an operator
+        removes that.
         """
         packed = 0
         for source in self._sources.values():

@@ -128,6 +128,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "OffloadTopic": Method("topics.offload", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "TerminateTopic": Method("topics.terminate", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "TruncateTopic": Method("topics.truncate", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "ForgetProducers": Method("topics.forget_producers", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "UnloadTopic": Method("topics.unload", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "SetTopicProperties": Method("policies.set", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "DeleteTopic": Method("topics.delete", Effect.CHANGE, Audit.YES, Lists.SHORT),

@@ -198,6 +198,7 @@ class Topics(_Blocking[AsyncTopics]):
     offload = _blocking(AsyncTopics.offload)
     terminate = _blocking(AsyncTopics.terminate)
     truncate = _blocking(AsyncTopics.truncate)
+    forget_producers = _blocking(AsyncTopics.forget_producers)
     unload = _blocking(AsyncTopics.unload)
     set_properties = _blocking(AsyncTopics.set_properties)
     delete = _blocking(AsyncTopics.delete)

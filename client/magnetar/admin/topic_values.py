@@ -636,6 +636,9 @@ class TopicStats:
         offload: The state of offloading. None if the topic has no offloaded ledger, no offload
             threshold and no unfinished request.
         scheduled_bytes: The part of `storage_bytes` in the ledgers of delayed messages.
+        idle_producer_names: The number of remembered producer names that clients have chosen, and
+            that no producer is connected with. For a partitioned topic, it is the highest number of
+            any partition.
     """
 
     topic: str
@@ -675,6 +678,7 @@ class TopicStats:
     duplicates: tuple[DuplicateStats, ...] = ()
     offload: OffloadStats | None = None
     scheduled_bytes: int = 0
+    idle_producer_names: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -245,6 +245,32 @@ class Topics:
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
+    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
+        """Make a topic forget the producer names that are no longer used.
+
+        The topic no longer recognises the messages of these names as duplicates. It keeps a name
+        that is connected, or has an open transaction or recent delayed messages, and the names
+        that brokers have generated.
+
+        Args:
+            topic: The topic's name.
+            idle_ms: Forget the names with which no producer has been connected for this many
+                milliseconds.
+            prefix: Forget only the names that begin with this text.
+
+        Returns:
+            The number of forgotten names. For a partitioned topic, it is the highest number of
+            any partition.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            NotSupported: An owner of the topic runs a release without this call.
+        """
+        request = pb.ForgetProducersRequest(
+            topic=full(topic), idle_ms=count(idle_ms, "idle_ms", MAX_UINT64), prefix=prefix
+        )
+        return (await invoke(self._transport, "ForgetProducers", request, pb.CountReply)).count
+
     async def compact(self, topic: str) -> None:
         """Start to compact the messages that a topic has now, in all its partitions.
 

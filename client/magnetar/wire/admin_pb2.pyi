@@ -3742,6 +3742,36 @@ class TopicRequest(_message.Message):
 Global___TopicRequest: _TypeAlias = TopicRequest  # noqa: Y015
 
 @_typing.final
+class ForgetProducersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    IDLE_MS_FIELD_NUMBER: _builtins.int
+    PREFIX_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    idle_ms: _builtins.int
+    """For how long no producer must have been connected with a name."""
+    prefix: _builtins.str
+    """If not empty, only the names that begin with it are forgotten."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        idle_ms: _builtins.int = ...,
+        prefix: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "idle_ms", b"idle_ms", "prefix", b"prefix", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ForgetProducersRequest: _TypeAlias = ForgetProducersRequest  # noqa: Y015
+
+@_typing.final
 class CreateTopicRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4850,6 +4880,7 @@ class TopicStats(_message.Message):
     PUBLISHERS_FIELD_NUMBER: _builtins.int
     DUPLICATES_FIELD_NUMBER: _builtins.int
     SCHEDULED_BYTES_FIELD_NUMBER: _builtins.int
+    IDLE_PRODUCER_NAMES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     owner: _builtins.str
     epoch: _builtins.int
@@ -4882,6 +4913,8 @@ class TopicStats(_message.Message):
     """The name of the queue that the subscription "queue" belongs to."""
     scheduled_bytes: _builtins.int
     """The part of storage_bytes in the ledgers of delayed messages."""
+    idle_producer_names: _builtins.int
+    """Remembered names that clients chose, without a producer now."""
     @_builtins.property
     def incoming(self) -> Global___Traffic: ...
     @_builtins.property
@@ -4974,10 +5007,11 @@ class TopicStats(_message.Message):
         publishers: Global___ConnectionList | None = ...,
         duplicates: _abc.Iterable[Global___DuplicateStats] | None = ...,
         scheduled_bytes: _builtins.int = ...,
+        idle_producer_names: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["compaction", b"compaction", "incoming", b"incoming", "mqtt", b"mqtt", "offload", b"offload", "outgoing", b"outgoing", "publishers", b"publishers", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "offload", b"offload", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_bytes", b"scheduled_bytes", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked", b"blocked", "compaction", b"compaction", "created_ms", b"created_ms", "dead_lettered_messages", b"dead_lettered_messages", "draining", b"draining", "dropped_messages", b"dropped_messages", "duplicates", b"duplicates", "entries", b"entries", "epoch", b"epoch", "expired_messages", b"expired_messages", "groups", b"groups", "holds", b"holds", "idle_producer_names", b"idle_producer_names", "incoming", b"incoming", "ledgers", b"ledgers", "messages", b"messages", "mqtt", b"mqtt", "next_due_ms", b"next_due_ms", "offload", b"offload", "origins", b"origins", "outgoing", b"outgoing", "owner", b"owner", "partitions", b"partitions", "pending_publish_bytes", b"pending_publish_bytes", "producers", b"producers", "publishers", b"publishers", "queue", b"queue", "quota", b"quota", "replication", b"replication", "scheduled_bytes", b"scheduled_bytes", "scheduled_messages", b"scheduled_messages", "standby", b"standby", "state_bytes", b"state_bytes", "storage_bytes", b"storage_bytes", "subscriptions", b"subscriptions", "terminated", b"terminated", "topic", b"topic", "waiting_producers", b"waiting_producers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -379,6 +379,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.ForgetProducers = channel.unary_unary(
+                '/magnetar.v1.Admin/ForgetProducers',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ForgetProducersRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+                _registered_method=True)
         self.UnloadTopic = channel.unary_unary(
                 '/magnetar.v1.Admin/UnloadTopic',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
@@ -1371,6 +1376,14 @@ class AdminServicer(object):
 
     def TruncateTopic(self, request, context):
         """Deletes all current messages, consumed or not, and returns their number.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ForgetProducers(self, request, context):
+        """Deletes the deduplication state of idle producer names. Returns their number, which for a
+        partitioned topic is the highest of any partition.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2455,6 +2468,11 @@ def add_AdminServicer_to_server(servicer, server):
             'TruncateTopic': grpc.unary_unary_rpc_method_handler(
                     servicer.TruncateTopic,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.TopicRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'ForgetProducers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ForgetProducers,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ForgetProducersRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
             ),
             'UnloadTopic': grpc.unary_unary_rpc_method_handler(
@@ -4880,6 +4898,33 @@ class Admin(object):
             target,
             '/magnetar.v1.Admin/TruncateTopic',
             magnetar_dot_wire_dot_admin__pb2.TopicRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ForgetProducers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ForgetProducers',
+            magnetar_dot_wire_dot_admin__pb2.ForgetProducersRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
             options,
             channel_credentials,

@@ -122,6 +122,10 @@ class AdminStub:
     """Rejects new messages permanently, and returns the last message id of each partition."""
     TruncateTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]
     """Deletes all current messages, consumed or not, and returns their number."""
+    ForgetProducers: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ForgetProducersRequest, _admin_pb2.CountReply]
+    """Deletes the deduplication state of idle producer names. Returns their number, which for a
+    partitioned topic is the highest of any partition.
+    """
     UnloadTopic: _grpc.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]
     """Closes the topic on its owner. Clients reconnect, possibly to another broker."""
     SetTopicProperties: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetTopicPropertiesRequest, _admin_pb2.DoneReply]
@@ -388,6 +392,10 @@ class AdminAsyncStub(AdminStub):
     """Rejects new messages permanently, and returns the last message id of each partition."""
     TruncateTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """Deletes all current messages, consumed or not, and returns their number."""
+    ForgetProducers: _aio.UnaryUnaryMultiCallable[_admin_pb2.ForgetProducersRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
+    """Deletes the deduplication state of idle producer names. Returns their number, which for a
+    partitioned topic is the highest of any partition.
+    """
     UnloadTopic: _aio.UnaryUnaryMultiCallable[_admin_pb2.TopicRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     """Closes the topic on its owner. Clients reconnect, possibly to another broker."""
     SetTopicProperties: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetTopicPropertiesRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
@@ -1065,6 +1073,16 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
         """Deletes all current messages, consumed or not, and returns their number."""
+
+    @_abc_1.abstractmethod
+    def ForgetProducers(
+        self,
+        request: _admin_pb2.ForgetProducersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
+        """Deletes the deduplication state of idle producer names. Returns their number, which for a
+        partitioned topic is the highest of any partition.
+        """
 
     @_abc_1.abstractmethod
     def UnloadTopic(

@@ -56,6 +56,7 @@ ALLOWED = {
         tenants.get namespaces.list namespaces.get namespaces.create namespaces.delete
         namespaces.update permissions.list permissions.set policies.get policies.set topics.create
         topics.grow topics.resize topics.delete topics.terminate topics.truncate topics.unload
+        topics.forget_producers
         transactions.abort
         connections.list connections.close access.refusals
         topics.offload

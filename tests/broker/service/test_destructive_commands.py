@@ -69,6 +69,11 @@ def test_only_a_policy_that_lifts_a_limit_comes_first(change: str, verb: str) ->
     assert finding.command == f"magnetar admin policies {verb} --topic a=b"
 
 
+def test_forgetting_producers_comes_after_the_statistics_of_the_topic() -> None:
+    finding = first(magnetar("admin topics forget-producers", "-a b", "7d"))
+    assert finding.command == magnetar("admin topics stats", "-a b")
+
+
 def test_resuming_expiry_comes_second() -> None:
     assert inspection_first(expiry_suspended()).command == "magnetar admin policies effective"
 

@@ -13,6 +13,7 @@ from pydantic import Field
 from broker.protocols.http.rest.messages import message_response, position_of
 from broker.protocols.http.rest.models import (
     CompactionStatus,
+    Count,
     Force,
     MapOf,
     Model,
@@ -439,6 +440,21 @@ async def _compaction(call: Call) -> CompactionStatus:
 async def _truncate(call: Call) -> None:
     """Delete all messages of a topic."""
     await call.administration.topics.topics.truncate(call.topic)
+
+
+class IdleNames(Model):
+    """The producer names that begin with `prefix` and have been unused for `idleMs`."""
+
+    idle_ms: Count
+    prefix: str = ""
+
+
+@ROUTES.add("DELETE", f"{TOPIC}/producerNames", "topics.forget_producers", query=IdleNames)
+async def _forget_producers(call: Call) -> int:
+    """Forget the producer names that are no longer used, and return their number."""
+    return await call.administration.topics.topics.forget_producers(
+        call.topic, call.query.idle_ms, prefix=call.query.prefix
+    )
 
 
 @ROUTES.add(

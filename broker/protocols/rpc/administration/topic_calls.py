@@ -94,6 +94,13 @@ class TopicCalls:
     async def TruncateTopic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).topics.truncate(request.topic)
 
+    async def ForgetProducers(
+        self, request: pb.ForgetProducersRequest, reply: pb.CountReply
+    ) -> None:
+        reply.count = await self._for(request).topics.forget_producers(
+            request.topic, request.idle_ms, prefix=request.prefix
+        )
+
     async def CompactTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.compact(request.topic)
 

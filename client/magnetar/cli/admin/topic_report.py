@@ -46,6 +46,7 @@ def report(stats: TopicStats) -> None:
             "MQTT": _mqtt(stats),
             "also needed by": _needed_by(stats),
             "waiting producers": stats.waiting_producers or "",
+            "idle producer names": stats.idle_producer_names or "",
             "scheduled": _scheduled(stats),
             "expired": stats.expired_messages or "",
             "dead letters": stats.dead_lettered_messages or "",

@@ -12,6 +12,7 @@ from magnetar.cli.admin.arguments import IfNotExists, Yes, administration, confi
 from magnetar.cli.admin.topic_report import report, report_placement, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
+from magnetar.cli.parsing.times import age_ms
 from magnetar.cli.printing import (
     counted,
     dump,
@@ -24,6 +25,7 @@ from magnetar.cli.printing import (
     when,
 )
 from magnetar.errors import MagnetarError
+from magnetar.quantity import SPAN_EXAMPLES
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import TopicInfo
@@ -179,7 +181,7 @@ def list_topics(
 @app.command()
 @with_json_switch
 def get(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = DEFAULT_URL) -> None:
-    """Show the partitions, the owner and the properties of a topic."""
+    """Show a topic's partitions, owner and properties."""
     with administration(url) as admin:
         _show(admin.topics.get(topic), output)
 
@@ -217,7 +219,7 @@ def placement(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Show which bookies store each fragment of a topic's ledgers."""
+    """Show the bookies of each fragment of a topic's ledgers."""
     with administration(url) as admin:
         found = admin.topics.placement(topic, offset=offset, limit=limit)
     dump(output, found) if output.structured else report_placement(found)
@@ -271,7 +273,7 @@ def compact(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Keep the latest message of each key, for compacted reads.
+    """Keep each key's latest message, for compacted reads.
 
     The broker works in the background. `magnetar admin topics stats` shows the state.
     """
@@ -335,6 +337,38 @@ def offload(
         topic=topic,
         offloaded_bytes=offloaded_bytes,
     )
+
+
+@app.command()
+@with_json_switch
+def forget_producers(
+    topic: Topic,
+    idle: Annotated[
+        str,
+        typer.Argument(
+            metavar="AGE", help=f"How long a name must have been unused, such as {SPAN_EXAMPLES}."
+        ),
+    ],
+    prefix: Annotated[str, typer.Option(help="Forget only the names that begin with this.")] = "",
+    yes: Yes = False,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Forget the producer names that have been unused for AGE.
+
+    If such a producer returns and repeats a message, the message is stored again.
+
+    \b
+    magnetar admin topics forget-producers orders 7d --prefix checkout- --yes
+    """
+    idle_ms = age_ms(idle)
+    confirm(yes, f"ends the deduplication of the idle producer names of {topic}", topic)
+    with administration(url) as admin:
+        forgotten = admin.topics.forget_producers(topic, idle_ms, prefix=prefix)
+    if output.structured:
+        dump(output, {"producer_names": forgotten})
+    else:
+        typer.echo(f"{counted(forgotten, 'producer name')} forgotten")
 
 
 @app.command()
