@@ -415,7 +415,7 @@ class GroupLimits:
         7 * DAY_MS,
         60_000,
         3_660 * DAY_MS,
-        "How long a group without members keeps its offsets after its last use.",
+        "How long a group keeps its offsets without members, or in a topic that it has left.",
     )
 
 

@@ -52,10 +52,10 @@ from magnetar.errors import (
 from magnetar.ids import BrokerId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from metadata.activity import NO_ACTIVITY, Activity, HandedOver
 from metadata.brokers import BrokerRegistration
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
-from metadata.unloaded_state import UnloadedState
 from serverlib.runtime.cycles import free_when_unused
 
 SAMPLED_LEDGERS: Final = 2
@@ -212,9 +212,9 @@ class ManagedLog(LogPositions):
         return self._owned.record
 
     @property
-    def unloaded_before(self) -> UnloadedState | None:
-        """What the previous owner stored, if it unloaded the topic cleanly."""
-        return self._owned.unloaded_before
+    def activity_before(self) -> Activity:
+        """What the previous owner stored, if it unloaded the topic or handed it over."""
+        return self._owned.activity_before
 
     def record_version(self) -> int:
         """Return the version of the metadata node that holds `record`."""
@@ -395,11 +395,14 @@ class ManagedLog(LogPositions):
         """
         await self._chain.roll()
 
-    async def close(self, successor: BrokerRegistration | None = None) -> None:
+    async def close(
+        self, successor: BrokerRegistration | None = None, activity: Activity = NO_ACTIVITY
+    ) -> None:
         """Store the pending entries, close the ledgers, and reject further appends (M10).
 
-        If `successor` is given, that broker is recorded as the new owner (M16). Otherwise this
-        broker stays the recorded owner until another broker takes the topic. Raises LedgerFenced.
+        If `successor` is given, that broker is recorded as the new owner (M16), and gets
+        `activity`. Otherwise this broker stays the recorded owner until another broker takes the
+        topic. Raises LedgerFenced.
         """
         if self._moved is not None:
             self._moved.close()
@@ -408,7 +411,8 @@ class ManagedLog(LogPositions):
         await all_done([self._chain.close(), self.state.close()])
         if successor is not None:
             owner = Owner(successor.broker_id, successor.incarnation, self.owner.epoch + 1)
-            await self._record_ends(None, owner)
+            handed = None if activity == NO_ACTIVITY else HandedOver(owner.epoch, activity)
+            await self._record_ends(None, owner, handed)
         else:
             await self._owned.drop_deleted()
         self._owned.fence("it was closed by its owner")
@@ -527,7 +531,9 @@ class ManagedLog(LogPositions):
         if opened is not None or not self._handing_over:
             await self._record_ends(opened, self.owner)
 
-    async def _record_ends(self, opened: LedgerId | None, owner: Owner) -> None:
+    async def _record_ends(
+        self, opened: LedgerId | None, owner: Owner, handed: HandedOver | None = None
+    ) -> None:
         ended, self._unrecorded = self._unrecorded, []
         now_ms = self._clock.wall_ms()
         # Waiting appends may be newer than the last entry of this ledger, never older.
@@ -536,7 +542,7 @@ class ManagedLog(LogPositions):
 
         def changed(record: TopicRecord) -> TopicRecord:
             record = self._with_learned(_with_ended(record, sizes, now_ms, last_append_ms))
-            record = replace(record, owner=owner)
+            record = replace(record, owner=owner, handed_over=handed)
             return record if opened is None else _with_opened(record, opened)
 
         await self._owned.update(changed)

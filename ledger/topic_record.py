@@ -23,10 +23,10 @@ from magnetar.errors import (
 )
 from magnetar.ids import BrokerId, LedgerId
 from magnetar.runtime.clock import Clock
+from metadata.activity import NO_ACTIVITY
 from metadata.store import QuotaExceeded
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import Owner, TopicRecord, TopicRepository
-from metadata.unloaded_state import UnloadedState
 
 MAX_CLAIM_ATTEMPTS: Final = 5
 
@@ -88,7 +88,7 @@ class OwnedTopic:
         """The topic record of a cancelled write, which may or may not have been applied."""
         self.record = record
         self.owner = owner
-        self.unloaded_before: UnloadedState | None = None
+        self.activity_before = NO_ACTIVITY
         self.deleted: set[LedgerId] = set()
         """The deleted ledgers that the topic record still lists as awaiting deletion.
 
@@ -121,7 +121,11 @@ class OwnedTopic:
             if grant.is_stale or grant.record.owner != owner:
                 await grant.refresh(topics)
             if grant.record.owner == owner:
-                return cls(topics, grant.record, grant.version, owner, clock, limits)
+                owned = cls(topics, grant.record, grant.version, owner, clock, limits)
+                handed = grant.record.handed_over
+                if handed is not None and handed.epoch == owner.epoch:
+                    owned.activity_before = handed.activity
+                return owned
         record, version = await topics.get(topic)
         found = record.owner
         if not await may_take(found):
@@ -130,14 +134,15 @@ class OwnedTopic:
             if record.owner != found:
                 break
             owner = Owner(broker_id, incarnation, found.epoch + 1 if found is not None else 1)
-            claimed = replace(record, owner=owner, unloaded=None)
+            claimed = replace(record, owner=owner, unloaded=None, handed_over=None)
             try:
                 version = await topics.update(claimed, version)
             except BadVersion:
                 record, version = await topics.get(topic)
                 continue
             owned = cls(topics, claimed, version, owner, clock, limits)
-            owned.unloaded_before = record.unloaded
+            if record.unloaded is not None:
+                owned.activity_before = record.unloaded.activity
             return owned
         raise LedgerFenced(
             f"cannot take ownership of topic {topic}: it was taken by {record.owner}"
@@ -224,6 +229,8 @@ class OwnedTopic:
                     return wanted
                 doomed = tuple(one for one in wanted.doomed_ledgers if one not in self.deleted)
                 wanted = replace(wanted, doomed_ledgers=doomed)
+                if wanted.handed_over is not None and wanted.owner == self.owner:
+                    wanted = replace(wanted, handed_over=None)
                 self._unconfirmed = wanted
                 self._version = await self._write(wanted)
             except (AlreadyClosed, BadVersion, NotFound, SessionExpired) as error:

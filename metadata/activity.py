@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from magnetar.errors import NotFound
 from metadata import paths
@@ -59,24 +59,62 @@ def decode_activity(fields: Any) -> Activity:
     )
 
 
+class HandedOver(NamedTuple):
+    """The activity that an owner has passed to its successor, who has this epoch."""
+
+    epoch: int
+    activity: Activity
+
+
+def encode_handed_over(handed: HandedOver) -> Json:
+    return {"epoch": handed.epoch, "activity": encode_activity(handed.activity)}
+
+
+def decode_handed_over(fields: Any) -> HandedOver | None:
+    """Decode a field of a topic's record. Raises InvalidFrame."""
+    if fields is None:
+        return None
+    reader = RecordReader.nested("activity of a topic", fields)
+    return HandedOver(reader.number("epoch"), decode_activity(reader.take("activity")))
+
+
 async def running_since_ms(store: MetadataStore, incarnations: Collection[str], now_ms: int) -> int:
     """Return a time since which the cluster has had a running broker without interruption.
 
     `incarnations` are those of the running brokers. If none of them was given in the call before,
     there may have been an outage or a restore. Raises MetadataError, also for a concurrent change.
     """
-
-    def encoded(since_ms: int) -> bytes:
-        return encode_record({"since_ms": since_ms, "incarnations": [*sorted(incarnations)]})
-
     try:
         node = await store.get(paths.UPTIME)
     except NotFound:
-        await create_settled(store, paths.UPTIME, encoded(now_ms))
+        await create_settled(store, paths.UPTIME, _encode_uptime(now_ms, incarnations))
         return now_ms
     reader = RecordReader("uptime", node.value)
     before = set(reader.texts("incarnations"))
     since_ms = now_ms if before.isdisjoint(incarnations) else reader.number("since_ms")
     if before != set(incarnations):
-        await put_settled(store, paths.UPTIME, encoded(since_ms), node.version)
+        await put_settled(store, paths.UPTIME, _encode_uptime(since_ms, incarnations), node.version)
     return since_ms
+
+
+async def record_brokers(
+    store: MetadataStore, incarnations: Collection[str], *, witness: str
+) -> None:
+    """Add brokers to those that `running_since_ms` knows, if it knows the caller, `witness`.
+
+    Only a broker that has run all the time can tell that there was no outage. A registration does
+    not show that, because it outlives a power loss of the whole cluster. Raises MetadataError.
+    """
+    try:
+        node = await store.get(paths.UPTIME)
+    except NotFound:
+        return
+    reader = RecordReader("uptime", node.value)
+    before = set(reader.texts("incarnations"))
+    if witness in before and not before.issuperset(incarnations):
+        value = _encode_uptime(reader.number("since_ms"), incarnations)
+        await put_settled(store, paths.UPTIME, value, node.version)
+
+
+def _encode_uptime(since_ms: int, incarnations: Collection[str]) -> bytes:
+    return encode_record({"since_ms": since_ms, "incarnations": [*sorted(incarnations)]})

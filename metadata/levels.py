@@ -163,7 +163,9 @@ STORED_PROPERTIES: Final = 14
 """The format version from which namespaces and subscriptions store properties."""
 ENCRYPTED_BATCHES: Final = 14
 """The format version from which subscriptions store acknowledgements within encrypted batches."""
-LEVEL: Final = 14
+OFFSET_EXPIRY: Final = 15
+"""The format version from which a running group's offsets expire in the topics that it has left."""
+LEVEL: Final = 15
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30

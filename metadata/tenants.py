@@ -62,6 +62,8 @@ class NamespaceRecord:
     description: str = ""
     tags: tuple[str, ...] = ()
     properties: tuple[tuple[str, str], ...] = ()
+    turned_on_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """As in `PoliciesRecord`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,8 @@ class PoliciesRecord:
 
     policies: Mapping[str, Any] = field(default_factory=dict, hash=False)
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
+    turned_on_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """When each policy that deletes unused things was last turned on at this level."""
 
 
 def encode_tenant(record: TenantRecord) -> bytes:
@@ -127,6 +131,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             **({"description": record.description} if record.description else {}),
             **({"tags": [*record.tags]} if record.tags else {}),
             **({"properties": dict(record.properties)} if record.properties else {}),
+            **_turned_on_field(record),
         },
         record.unknown_fields,
     )
@@ -147,6 +152,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         policies=reader.mapping("policies"),
         grants=tuple(map(_grant, reader.items("grants"))),
         properties=reader.properties(),
+        turned_on_ms=_turned_on_ms(reader),
         unknown_fields=reader.rest(),
         created_ms=created_ms,
         acls=acls,
@@ -190,7 +196,8 @@ def _grant(fields: Any) -> Grant:
 
 
 def encode_policies(record: PoliciesRecord) -> bytes:
-    return encode_record({"policies": dict(record.policies)}, record.unknown_fields)
+    fields: dict[str, Json] = {"policies": dict(record.policies), **_turned_on_field(record)}
+    return encode_record(fields, record.unknown_fields)
 
 
 def decode_policies(value: bytes) -> PoliciesRecord:
@@ -199,7 +206,22 @@ def decode_policies(value: bytes) -> PoliciesRecord:
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
     reader = RecordReader("policies", value)
-    return PoliciesRecord(reader.mapping("policies"), reader.rest())
+    return PoliciesRecord(
+        policies=reader.mapping("policies"),
+        turned_on_ms=_turned_on_ms(reader),
+        unknown_fields=reader.rest(),
+    )
+
+
+def _turned_on_field(record: NamespaceRecord | PoliciesRecord) -> dict[str, Json]:
+    return {"turned_on_ms": {**record.turned_on_ms}} if record.turned_on_ms else {}
+
+
+def _turned_on_ms(reader: RecordReader) -> dict[str, int]:
+    times_ms = reader.mapping("turned_on_ms")
+    if any(type(time_ms) is not int for time_ms in times_ms.values()):
+        raise reader.malformed("turned_on_ms")
+    return times_ms
 
 
 class TenantRepository:

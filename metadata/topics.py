@@ -13,6 +13,7 @@ from typing import Any, Final
 from magnetar.errors import AlreadyClosed, InvalidArgument, InvalidFrame, MetadataError, NotFound
 from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
+from metadata.activity import HandedOver, decode_handed_over, encode_handed_over
 from metadata.compaction import NOT_COMPACTED, Compaction, decode_compaction, encode_compaction
 from metadata.gaps import NO_GAPS, Gaps, decode_gaps, encode_gaps
 from metadata.layouts import Marks, decode_mark, encode_mark
@@ -129,6 +130,10 @@ class TopicRecord:
     retained: RetainedLedgers = field(default=NO_RETAINED, kw_only=True)
     offload_below: int = field(default=0, kw_only=True)
     """An operator has asked to offload the ledgers with lower ids. It is 0 once that is done."""
+    handed_over: HandedOver | None = field(default=None, kw_only=True)
+    """The times of the last uses, from a hand-off until the new owner's next write."""
+    dead_letter_topics: tuple[str, ...] = field(default=(), kw_only=True)
+    """The full names of the dead-letter topics that its subscriptions name."""
 
     def ledger(self, ledger_id: int) -> LedgerInfo | None:
         """Return the ledger of the log that has this id, or None."""
@@ -211,6 +216,10 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["retained"] = encode_retained(record.retained)
     if record.offload_below:
         fields["offload_below"] = record.offload_below
+    if record.handed_over is not None:
+        fields["handed_over"] = encode_handed_over(record.handed_over)
+    if record.dead_letter_topics:
+        fields["dead_letter_topics"] = [*record.dead_letter_topics]
     fields |= _encode_schedule(record)
     version = FORMAT_VERSION
     if record.pages:
@@ -257,6 +266,8 @@ def decode_topic(value: bytes) -> TopicRecord:
     gaps, keeps_limits = decode_gaps(reader.take("gaps")), reader.flag("keeps_limits")
     retained = decode_retained(reader.take("retained"))
     offload_below = reader.number("offload_below", 0)
+    handed_over = decode_handed_over(reader.take("handed_over"))
+    dead_letter_topics = reader.texts("dead_letter_topics")
     return TopicRecord(
         name=reader.text("name"),
         owner=owner,
@@ -283,6 +294,8 @@ def decode_topic(value: bytes) -> TopicRecord:
         keeps_limits=keeps_limits,
         retained=retained,
         offload_below=offload_below,
+        handed_over=handed_over,
+        dead_letter_topics=dead_letter_topics,
     )
 
 

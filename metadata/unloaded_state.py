@@ -14,6 +14,9 @@ from magnetar.admin.topic_values import HoldStats
 from metadata.activity import NO_ACTIVITY, Activity, decode_activity, encode_activity
 from metadata.records import Json, RecordReader
 
+NEVER: Final = 2**53 - 1
+"""In place of a deadline, for a topic that has no work."""
+
 _CONSUMER_KINDS: Final = ("group", "mqtt_session")
 
 
@@ -22,6 +25,13 @@ class Backlog(NamedTuple):
     messages: int
     oldest_ms: int
     """When the oldest message was stored. It may be a later time, or 0, if that was not known."""
+
+
+class Deadline(NamedTuple):
+    """When a topic next needs maintenance, unless the rules with this digest change first."""
+
+    due_ms: int
+    rules: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +59,8 @@ class UnloadedState:
     scheduled_bytes: int = 0
     """The size of the ledgers of delayed messages, which `size_bytes` omits."""
     activity: Activity = NO_ACTIVITY
+    deadline: Deadline | None = None
+    """None from release 0.5.0 and earlier."""
 
     @property
     def storage_bytes(self) -> int:
@@ -91,6 +103,8 @@ def encode_unloaded(state: UnloadedState) -> Json:
         fields["scheduled_bytes"] = state.scheduled_bytes
     if state.activity != NO_ACTIVITY:
         fields["activity"] = encode_activity(state.activity)
+    if state.deadline is not None:
+        fields["deadline"] = [*state.deadline]
     return fields
 
 
@@ -118,6 +132,14 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
                 return kind, messages
         raise reader.malformed("totals")
 
+    def deadline(part: Any) -> Deadline | None:
+        match part:
+            case None:
+                return None
+            case [int(due_ms), str(rules), *_]:
+                return Deadline(due_ms, rules)
+        raise reader.malformed("deadline")
+
     return UnloadedState(
         epoch=reader.number("epoch"),
         size_bytes=reader.number("size_bytes"),
@@ -134,4 +156,5 @@ def decode_unloaded(fields: Any) -> UnloadedState | None:
         store_only_bytes=reader.number("store_only_bytes", 0),
         scheduled_bytes=reader.number("scheduled_bytes", 0),
         activity=decode_activity(reader.take("activity")),
+        deadline=deadline(reader.take("deadline")),
     )

@@ -50,6 +50,7 @@ from metadata.tenants import (
 from metadata.topics import TopicRepository
 from metadata.users import UserRepository
 from tenants.errors import NamespaceNotFound, PolicyError
+from tenants.expiry_periods import with_policies
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import (
     MESSAGE_SIZE,
@@ -403,7 +404,8 @@ class TenantAdministration:
             record, version = await self._cluster_record()
             stored = _changed(record.policies, changes, Level.CLUSTER)
             self._defaults.overlay(checked_from_store(stored, Level.CLUSTER))
-            await self._policies.put_cluster(replace(record, policies=stored), version)
+            record = with_policies(record, stored, inherited={}, now_ms=self._clock.wall_ms())
+            await self._policies.put_cluster(record, version)
 
         await change_in_order(self._store, attempt, "the policies of the cluster")
 
@@ -420,8 +422,11 @@ class TenantAdministration:
             record, version = await self._existing_namespace(tenant, name)
             stored = _changed(record.policies, changes, Level.NAMESPACE, check)
             known = checked_from_store(stored, Level.NAMESPACE)
-            self._defaults.overlay({**await self._cluster(), **known})
-            await self._namespaces.update(replace(record, policies=stored), version)
+            inherited = await self._cluster()
+            self._defaults.overlay({**inherited, **known})
+            now_ms = self._clock.wall_ms()
+            record = with_policies(record, stored, inherited=inherited, now_ms=now_ms)
+            await self._namespaces.update(record, version)
 
         await change_in_order(self._store, attempt, f"namespace {tenant}/{name}")
 
@@ -505,16 +510,12 @@ class TenantAdministration:
         name = topic.base.full
         namespace, _ = await self._namespace_record(topic.tenant, topic.namespace)
         stored = _changed(record.policies, changes, Level.TOPIC, check)
-        policies = self._defaults.overlay(
-            {
-                **await self._cluster(),
-                **checked_from_store(namespace.policies, Level.NAMESPACE),
-                **checked_from_store(stored, Level.TOPIC),
-            }
-        )
+        inherited = await self._cluster() | checked_from_store(namespace.policies, Level.NAMESPACE)
+        policies = self._defaults.overlay(inherited | checked_from_store(stored, Level.TOPIC))
         if changes.get("global_order"):
             check_partitions_keep_order(topic.base, policies, await self._partitions(name))
-        return await self._policies.put_topic(name, replace(record, policies=stored), version)
+        record = with_policies(record, stored, inherited=inherited, now_ms=self._clock.wall_ms())
+        return await self._policies.put_topic(name, record, version)
 
     async def check_planned(
         self, tenant: str, changes: Mapping[str, object], *, allowed_if_new: Sequence[str]

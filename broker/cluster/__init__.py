@@ -9,6 +9,7 @@
 - `owner_calls`: calls the owners of several topics, with one request per broker.
 - `links`: streams from any broker to the owner of a topic.
 - `maintenance`: periodic work on the loaded topics.
+- `uptime`: since when the cluster has run without an outage.
 - `restored_objects`: finds the ledgers that were offloaded after the backup of restored metadata.
 - `lag_report`: writes the replication lag of the loaded topics to the metadata.
 """

@@ -16,6 +16,7 @@ from broker.cluster.ownership.memory_topics import MemoryTopics
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.peers.directory import PeerDirectory
 from broker.settings import BrokerLimits
+from broker.topic.deadlines import ROUNDS_FOR_WORK
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
@@ -150,9 +151,9 @@ class Maintenance:
         try:
             if topic.closing:
                 return  # the task that is closing the topic also releases it
-            idle_s = self._clock.monotonic_s() - topic.last_used_s
-            unused = not topic.needs_owner and idle_s >= self._limits.idle_unload_s
-            if unused or self._enters_standby(topic):
+            if topic.memory is None and self._is_idle(topic):
+                await self._finish_due_work(topic)
+            if self._is_idle(topic) or self._enters_standby(topic):
                 await self._unload(topic)
             elif topic.memory is None or await self._memory.keep_or_leave(topic):
                 await topic.maintain()
@@ -160,6 +161,19 @@ class Maintenance:
             _log.warning("%s: maintenance was postponed: %s", topic.name, error)
         finally:
             self._maintaining.pop(topic.name, None)
+
+    def _is_idle(self, topic: Topic) -> bool:
+        idle_s = self._clock.monotonic_s() - topic.last_used_s
+        return not (topic.closing or topic.needs_owner) and idle_s >= self._limits.idle_unload_s
+
+    async def _finish_due_work(self, topic: Topic) -> None:
+        """Do what the next scan would load the topic for. If that fails, the scan retries."""
+        try:
+            for _ in range(ROUNDS_FOR_WORK):
+                if self._is_idle(topic) and topic.deadlines.is_due:
+                    await topic.maintain()
+        except MagnetarError as error:
+            _log.warning("%s: maintenance was postponed: %s", topic.name, error)
 
     async def _maintain_forever(self) -> None:
         level = self._resolver.format_level()

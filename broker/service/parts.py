@@ -41,6 +41,7 @@ from broker.cluster.ownership.topic_scanner import TopicScanner
 from broker.cluster.restored_objects import RestoredObjects
 from broker.cluster.topic_loader import LogOpener, TopicLoader
 from broker.cluster.topic_locator import TopicLocator
+from broker.cluster.uptime import Uptime
 from broker.features.context import RequestContext
 from broker.features.groups.coordinator import GroupContext
 from broker.features.groups.feature import Groups
@@ -77,6 +78,7 @@ from broker.service.port_memory import PortMemory
 from broker.service.redrives import Redrives
 from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.context import TopicContext
+from broker.topic.deadlines import rules_digest
 from broker.topic.factory import TopicFactory
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
@@ -304,13 +306,26 @@ class BrokerParts:
             clock=context.clock,
             limits=settings.limits,
         )
+        deadline_settings = (
+            settings.groups.retention_ms,
+            settings.transactions.transactional_id_retention_ms,
+            self.offloading is not None,
+        )
+        self.uptime = Uptime(
+            store=store, directory=self.directory, broker_id=settings.broker_id, clock=context.clock
+        )
         self.claims = Claims(
-            self.membership.me, self.topic_records, self.registry, self.schedule_scanner.released
+            me=self.membership.me,
+            topics=self.topic_records,
+            registry=self.registry,
+            on_abandoned=self.schedule_scanner.released,
+            rules_digest=lambda policies: rules_digest(
+                policies, self._common_level(), deadline_settings
+            ),
         )
         self.topic_scanner = TopicScanner(
             store=store,
             cached=self.cached_topics,
-            resolver=context.resolver,
             registry=self.registry,
             ownership=self.ownership,
             directory=self.directory,
@@ -320,7 +335,6 @@ class BrokerParts:
             clock=context.clock,
             limits=settings.limits,
             claims=self.claims,
-            can_offload=self.offloading is not None,
         )
         self.restored_objects = (
             RestoredObjects(self.offloading.store, context.ledgers, self._open_if_owner)

@@ -60,6 +60,7 @@ class BrokerRunner:
         self.spawn(parts.cut_off.run(), "cut-off watch")
         self.spawn(parts.replication_scanner.run(), "replication scanner")
         self.spawn(parts.topic_scanner.run(finish_partitioned), "topic scanner")
+        self.spawn(parts.uptime.run(), "uptime")
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
         self.spawn(context.resolver.run_sweeps(clock), "policy sweep")
         self.spawn(parts.empty_folders.run(clock), "empty folders")

@@ -10,7 +10,9 @@
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
 - `inactivity`: since when the topic and its subscriptions are unused.
+- `deadlines`: when an unloaded topic next needs maintenance.
 - `dead_letter_detection`: recognises dead-letter topics.
+- `dead_letter_targets`: records the dead-letter topics that the subscriptions name.
 - `meters`, `traffic`: counters for metrics and load balancing.
 - `on_done`: turns a completion callback into an awaitable.
 

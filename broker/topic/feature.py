@@ -124,6 +124,13 @@ class TopicFeature:
     def maintain(self) -> None:
         """Do periodic work. Retention runs afterwards."""
 
+    def deadlines_ms(self) -> Iterable[int]:
+        """Return the times at which it has work, so that an unloaded topic is loaded for it.
+
+        A time must be gone once `loaded` or `maintain` has done its work.
+        """
+        return ()
+
     async def hand_off(self) -> None:
         """Finish its work, because a graceful close follows. It must return soon, and not raise."""
 

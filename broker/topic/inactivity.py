@@ -1,7 +1,7 @@
 """Finds out since when a topic and its subscriptions are unused, for the policies that delete them.
 
 A use only forgets a time, and the next reading sets it. Times are therefore late rather than early.
-They are stored when the topic is unloaded, and start again after any other change of owner.
+They are stored when the topic is unloaded or handed over, and start again after a crash.
 """
 
 from __future__ import annotations
@@ -68,8 +68,7 @@ class Inactivity:
         self._level = level
         self._seen_s = topic.last_used_s
         log = topic.log.managed
-        unloaded = log.unloaded_before if isinstance(log, ManagedLog) else None
-        stored = NO_ACTIVITY if unloaded is None else unloaded.activity
+        stored = log.activity_before if isinstance(log, ManagedLog) else NO_ACTIVITY
         times_ms = ((WHOLE_TOPIC, stored.used_ms), *(stored.subscriptions or ()))
         self._used_ms = {name: time_ms for name, time_ms in times_ms if 0 < time_ms < KEPT}
         self.at_close = NO_ACTIVITY

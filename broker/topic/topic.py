@@ -22,6 +22,8 @@ from broker.api.requests import (
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.context import TopicContext
 from broker.topic.dead_letter_detection import has_dead_letters, is_dead_letter_batch
+from broker.topic.dead_letter_targets import DeadLetterTargets
+from broker.topic.deadlines import Deadlines
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.throttle import topic_limit
@@ -104,6 +106,8 @@ class Topic:
         self.log = log
         self.meters = meters
         self.policies = policies
+        self.resolved_policies = policies
+        """The policies before they are adjusted for a dead-letter topic."""
         self._has_dead_letters = False
         self.standby = ""
         """The reason why this cluster is a standby for the topic, or "" if it is not a standby.
@@ -164,6 +168,7 @@ class Topic:
         )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
+        self.dead_letter_targets = DeadLetterTargets(self)
         self.layout = PartitionLayout(self, limits, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.fetcher: Fetcher | None = None
@@ -181,6 +186,7 @@ class Topic:
         self.loaded_s = clock.monotonic_s()
         self.last_used_s: float = self.loaded_s
         self.inactivity = Inactivity(self, clock, context.level)
+        self.deadlines = Deadlines(self, clock)
 
     async def load(self) -> None:
         """Recover the topic from its state ledger and the tail of its log.
@@ -346,7 +352,7 @@ class Topic:
         """
         if not self._has_dead_letters and is_dead_letter_batch(producer_name, batch):
             self._has_dead_letters = True
-            self.follow(self.policies, self.log.managed.policy)
+            self.follow(self.resolved_policies, self.log.managed.policy)
 
     def messages_stored(self) -> None:
         """Wake dispatch, expiry and replication, at most once per iteration of the event loop."""
@@ -447,6 +453,9 @@ class Topic:
         self.quota.moved(subscription)
         self.replication.acknowledged(subscription)
 
+    def dead_letter_topic_changed(self) -> None:
+        self.dead_letter_targets.store_soon()
+
     def seeking(self, subscription: Subscription, floor: int) -> None:
         """Notify replication that a seek is about to move a subscription's cursor.
 
@@ -505,6 +514,7 @@ class Topic:
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new message size limit when they reconnect."""
+        self.resolved_policies = policies
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
         self.inactivity.policies_changed()
         self.publishing.policies_changed()
@@ -523,7 +533,7 @@ class Topic:
         """Apply the tenant's new limits, now or at the end of `load`."""
         self._has_new_tenant_limits = not self._is_loaded
         if self._is_loaded and not self.closing:
-            self.follow(self.policies, self.log.managed.policy)
+            self.follow(self.resolved_policies, self.log.managed.policy)
 
     def unrecorded_bytes(self) -> int:
         """Return the size of the stored and pending messages that the topic's record omits."""
@@ -543,6 +553,7 @@ class Topic:
             return
         if self.memory is not None:
             self.memory.log_dropped()
+        this_round = self.deadlines.begin_round()
         self.state.forget_sources(self._clock.wall_ms())
         self.maintain_features()
         self.holds.refresh()
@@ -555,6 +566,7 @@ class Topic:
         if self.state.checkpoint_is_due:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.maintain()
+        await self.dead_letter_targets.store()
         failures = await _read_failures(
             self.replication.maintain,
             self.quota.maintain,
@@ -569,6 +581,7 @@ class Topic:
             await self.backlogs.read_ages()  # for the topic's record, when it is unloaded
         if failures:
             raise failures[0]
+        self.deadlines.finish_round(this_round)
 
     def maintain_features(self) -> None:
         """Run the features' periodic work, in which they store how far they have read the log."""
@@ -676,6 +689,7 @@ class Topic:
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
         self.inactivity.close()
+        self.deadlines.close()
         self.state.snapshots.stop()
         self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
@@ -691,7 +705,8 @@ class Topic:
                 if not self.closed and self.state.checkpoint_is_due:
                     self.state.checkpoint(lambda _error: None)  # closing the log stores it
                 if not self.closed:
-                    await self.log.managed.close(self.successor)
+                    await self.dead_letter_targets.store()
+                    await self.log.managed.close(self.successor, self.inactivity.at_close)
                     if self.successor is not None:
                         reason = TopicMoved(str(reason), str(self.successor.address))
         except TimeoutError:
@@ -705,6 +720,7 @@ class Topic:
     def _stop_background_work(self) -> None:
         self.expiry_timer.close()
         self.forward_queues.close()
+        self.dead_letter_targets.close()
         self.replication.close()
         self.compactor.close()
         self.owed.close()

@@ -405,4 +405,46 @@ CATALOG = (
         steps=("object_store_outage",),
         symptom="passes .* in an outage",
     ),
+    Mutant(
+        "unloaded_coordinator_has_no_deadline",
+        "nothing loads a coordinator when its groups expire",
+        (
+            Change(
+                "broker/features/groups/feature.py",
+                "yield from (due_ms for _, due_ms in self.coordinator.deadlines())",
+                "yield from ()",
+            ),
+        ),
+        sites=1,
+        steps=("abandon_kafka_group", "unload"),
+        symptom="the abandoned group of .* has expired",
+    ),
+    Mutant(
+        "expiry_counts_while_off",
+        "the stored times of an unloaded topic count although the policy was off",
+        (
+            Change(
+                "broker/service/administration/expiry.py",
+                "max(running_ms, await self._cached.turned_on_ms(name, SUBSCRIPTION_EXPIRY)),",
+                "running_ms,",
+            ),
+        ),
+        sites=1,
+        steps=("pause_subscription_expiry", "unload"),
+        symptom="has expired before its period",
+    ),
+    Mutant(
+        "subscribed_offset_expires",
+        "K14: an old offset expires although a member subscribes to its topic",
+        (
+            Change(
+                "broker/features/groups/expiry.py",
+                "subscribed = subscribed_topics(group)",
+                "subscribed = set()",
+            ),
+        ),
+        sites=1,
+        steps=("leave_kafka_topic", "unload"),
+        symptom="has lost its offset",
+    ),
 )

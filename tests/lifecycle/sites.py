@@ -66,6 +66,10 @@ LIMITS = BrokerLimits(
 """Limits with short intervals for periodic work, and without short timeouts."""
 SMALL_BUDGET = replace(LIMITS, memory_budget_bytes=64 << 10)
 """The limits of every second broker, so that all steps meet evictions and waiting producers."""
+GROUP_RETENTION_MS = 190_000
+GROUPS = GroupLimits(
+    initial_rebalance_delay_s=0, consumer_heartbeat_interval_s=0.3, retention_ms=GROUP_RETENTION_MS
+)
 OFFLOAD = OffloadLimits(block_bytes=5_000, retry_max_s=0.2, sweep_interval_s=2, missing_object_s=0)
 
 PROTOCOLS = ("grpc", "kafka", "amqp", "mqtt")
@@ -286,7 +290,7 @@ class Site:
             gateway=GatewayLimits(producer_idle_s=0.1, timeout_s=max(30, TIMEOUT_S.get())),
             access=ACCESS,
             kafka_port=ports["kafka"].port,
-            groups=GroupLimits(initial_rebalance_delay_s=0, consumer_heartbeat_interval_s=0.3),
+            groups=GROUPS,
             amqp_port=ports["amqp"].port,
             mqtt_port=ports["mqtt"].port,
             mqtt=MqttLimits(retained_bytes=16 << 10),
@@ -318,6 +322,12 @@ class Site:
                     maintenance._maintain_soon(loaded)
             if rounds := [*maintenance._maintaining.values()]:
                 await asyncio.wait(rounds)
+
+    async def scan(self) -> None:
+        """Load the topics whose deadlines have passed, and maintain those outside the model."""
+        for node in self._nodes:
+            await node.broker.topic_scanner.scan()
+        await self.maintain("persistent://public/default/")
 
     async def expire(self) -> None:
         """Check for inactive topics and subscriptions. The first scan only starts their time."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from magnetar.errors import NotFound
@@ -28,6 +29,7 @@ class TopicSummary(NamedTuple):
     created_ms: int = 0
     owner: Owner | None = None
     has_schedule: bool = False
+    dead_letter_topics: tuple[str, ...] = ()
 
 
 class CachedTopics:
@@ -63,6 +65,18 @@ class CachedTopics:
             return set()
         return set(record.policies)
 
+    async def turned_on_ms(self, name: TopicName, policy: str) -> int:
+        """Return when a policy that deletes unused things was last turned on at any level, or 0."""
+        times_ms = [0]
+        with suppress(NotFound):
+            times_ms.append((await self._policies.get_cluster())[0].turned_on_ms.get(policy, 0))
+        namespace, _ = await NamespaceRepository(self.store).get(name.tenant, name.namespace)
+        times_ms.append(namespace.turned_on_ms.get(policy, 0))
+        with suppress(NotFound):
+            own, _ = await self._policies.get_topic(name.base.full)
+            times_ms.append(own.turned_on_ms.get(policy, 0))
+        return max(times_ms)
+
     async def inherited_policies(self, tenant: str, namespace: str) -> TopicPolicies:
         """Return the policies of a topic without its own, such as any non-persistent topic."""
         return await self._resolver.resolve(TopicName(False, tenant, namespace, "any"))
@@ -87,4 +101,5 @@ def _summary(value: bytes) -> TopicSummary:
         created_ms=record.created_ms,
         owner=record.owner,
         has_schedule=record.has_schedule,
+        dead_letter_topics=record.dead_letter_topics,
     )

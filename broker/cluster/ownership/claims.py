@@ -18,7 +18,8 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import BadVersion, InvalidArgument, MetadataError, NotFound
 from metadata.brokers import BrokerRegistration
 from metadata.topics import Owner, TopicRepository
-from metadata.unloaded_state import UnloadedState
+from metadata.unloaded_state import Deadline, UnloadedState
+from tenants.policies import TopicPolicies
 
 RELEASED: Final = ""
 """Marks a topic that its owner closed cleanly.
@@ -44,11 +45,14 @@ class Claims:
         topics: TopicRepository,
         registry: TopicRegistry,
         on_abandoned: Callable[[str], None],
+        rules_digest: Callable[[TopicPolicies], str],
     ) -> None:
         self._me = me
         self._topics = topics
         self._registry = registry
         self._on_abandoned = on_abandoned
+        self.rules_digest = rules_digest
+        """Returns the digest of the rules under which a deadline holds."""
         self.names: set[str] = set()
         """The topics whose records may name this broker as the owner.
 
@@ -65,11 +69,13 @@ class Claims:
     async def release(self, topic: Topic) -> None:
         """Give up ownership of a cleanly closed topic, so that another broker can load it at once.
 
-        The same write stores the topic's size and backlogs. The ownership epoch in the topic's
-        record stays the same. The next owner increments it.
+        The same write stores the topic's size, backlogs and deadline. The ownership epoch in the
+        topic's record stays the same. The next owner increments it.
         """
         mine = topic.log.managed.owner
-        unloaded = replace(topic.backlogs.unloaded_state(), activity=topic.inactivity.at_close)
+        unloaded = topic.backlogs.unloaded_state()
+        deadline = Deadline(topic.deadlines.next_ms(), self.rules_digest(topic.resolved_policies))
+        unloaded = replace(unloaded, activity=topic.inactivity.at_close, deadline=deadline)
 
         def released(owner: Owner) -> Owner | None:
             is_closed = owner == mine and self._registry.get(topic.name) is None

@@ -12,6 +12,7 @@ coordinator, and its state ledger stores the members and commits.
 - `conversion`: converts a running group from one kind to the other.
 - `consumer_protocol`: the formats of a classic member's subscription and assignment.
 - `coordinator`: runs the groups of one topic, and stores their state.
+- `expiry`: when groups and their offsets expire.
 - `activity`: why groups have rebalanced, and the users of their members.
 - `views`: shows the groups of all types in one form, for administrators.
 - `store`, `records`: what a coordinator stores.

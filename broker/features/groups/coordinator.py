@@ -39,8 +39,10 @@ from broker.features.groups.api import (
 )
 from broker.features.groups.assigned_group import AssignedGroup
 from broker.features.groups.conversion import assigned_members, classic_group, topics_of
+from broker.features.groups.expiry import expired_offsets, group_deadlines
 from broker.features.groups.group import Group
 from broker.features.groups.records import (
+    ExpiryBegun,
     GroupConverted,
     GroupDeleted,
     GroupRecord,
@@ -58,14 +60,14 @@ from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.levels import CONVERTED_GROUPS, REPLICATED_GROUPS
+from metadata.levels import CONVERTED_GROUPS, OFFSET_EXPIRY, REPLICATED_GROUPS
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
 MAX_NAME_BYTES: Final = 1_024
 MAX_METADATA_BYTES: Final = 4_096
-EXPIRY_INTERVAL_S: Final = 600.0
-"""How often unused groups are deleted. A group without commits is kept at least this long."""
+EXPIRY_INTERVAL_MS: Final = 600_000
+"""How often unused groups and offsets are deleted, unless a tenth of their retention is less."""
 
 AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
@@ -135,7 +137,7 @@ class Coordinator:
         """The groups in which a member may be reading, as far as this owner has seen."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._waiting: dict[asyncio.Future[Any], None] = {}
-        self._next_expiry_s = 0.0
+        self._next_expiry_ms = 0
         self._unconfirmed_records = 0
         self._is_closed = False
         self._views: dict[str, GroupView] = {}
@@ -381,6 +383,7 @@ class Coordinator:
         self._write([replace(record, time_ms=self._clock.wall_ms())], written)
 
     def _write(self, records: Sequence[GroupRecord], on_done: OnDone = lambda _error: None) -> None:
+        self._begin_expiry()
         for record in records:  # all at once, because a snapshot replaces the earlier records
             self._store.apply(record)
             self._write_record(record, on_done if record is records[-1] else lambda _error: None)
@@ -605,20 +608,41 @@ class Coordinator:
         self.activity.forget(name)
 
     def maintain(self) -> None:
-        """Delete the groups that have had no member and no commit for the retention time.
-
-        A group that last ran in another cluster expires there (K12).
-        """
-        if self._clock.monotonic_s() < self._next_expiry_s or self._host.policies.expiry_suspended:
+        """Delete the groups and the offsets that were not used for the retention time (K14)."""
+        if self._store.commits:
+            self._begin_expiry()
+        now_ms = self._clock.wall_ms()
+        if now_ms < self._next_expiry_ms or self._host.policies.expiry_suspended:
             return
-        self._next_expiry_s = self._clock.monotonic_s() + EXPIRY_INTERVAL_S
-        for name in sorted(self._store.names - {*self._groups}):
-            commits, used_ms = self._store.commits.get(name, {}), self._store.used_ms(name)
-            if any(one.time_ms > used_ms for one in commits.values()):
-                continue
-            kept_ms = self._context.limits.retention_ms if commits else EXPIRY_INTERVAL_S * 1000
-            if used_ms + kept_ms <= self._clock.wall_ms() and not self.pending_partitions(name):
-                self._delete(name, as_of_ms=int(self._clock.wall_ms() - kept_ms))
+        retention_ms = self._context.limits.retention_ms
+        self._next_expiry_ms = now_ms + min(EXPIRY_INTERVAL_MS, retention_ms // 10)
+        before_ms = now_ms - retention_ms
+        for name, due_ms in [*self.deadlines()]:
+            if due_ms <= now_ms and not self.pending_partitions(name):
+                self._delete(name, as_of_ms=before_ms)
+        begun_ms = self._store.expiry_begun_ms
+        if begun_ms and max(begun_ms, self._host.log.gaps.restored_ms) <= before_ms:
+            for name, group in self._groups.items():
+                expired = {*expired_offsets(self._store, group.describe(), before_ms)}
+                if expired and (unused := sorted(expired - self.pending_partitions(name))):
+                    self._write(self._deletions(name, unused, as_of_ms=before_ms))
+
+    def deadlines(self) -> Iterator[tuple[str, int]]:
+        """Yield each group without members, and the time at which it expires."""
+        if not self._host.policies.expiry_suspended:
+            yield from group_deadlines(
+                self._store,
+                self._groups,
+                retention_ms=self._context.limits.retention_ms,
+                restored_ms=self._host.log.gaps.restored_ms,
+            )
+
+    def _begin_expiry(self) -> None:
+        """Earlier releases kept all offsets of a running group, so their time begins now."""
+        if not self._store.expiry_begun_ms and self._context.level() >= OFFSET_EXPIRY:
+            record = ExpiryBegun(self._clock.wall_ms())
+            self._store.apply(record)
+            self._write_record(record, lambda _error: None)
 
     def close(self, error: MagnetarError) -> None:
         """Stop the timers, and fail the waiting joins and syncs with `error`."""

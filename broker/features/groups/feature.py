@@ -141,6 +141,10 @@ class Groups(TopicFeature):
         if self.coordinator is not None:
             self.coordinator.maintain()
 
+    def deadlines_ms(self) -> Iterator[int]:
+        if self.coordinator is not None:
+            yield from (due_ms for _, due_ms in self.coordinator.deadlines())
+
     def close(self, error: MagnetarError) -> None:
         if self.coordinator is not None:
             self.coordinator.close(error)

@@ -99,6 +99,13 @@ class OffsetsMirrored(FeatureRecord):
 
 
 @dataclass(frozen=True, slots=True)
+class ExpiryBegun(FeatureRecord):
+    """A record of when the offsets of running groups began to expire. It needs `OFFSET_EXPIRY`."""
+
+    time_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class OffsetsPending(FeatureRecord):
     """A record of commits that take effect with a transaction. It needs level `TRANSACTIONS`."""
 
@@ -113,6 +120,7 @@ GroupRecord = (
     | GroupDeleted
     | OffsetsCommitted
     | OffsetsMirrored
+    | ExpiryBegun
     | MemberStored
     | MemberRemoved
 )
@@ -132,6 +140,7 @@ class _Kind(IntEnum):
     GROUP_CONVERTED = 74
     POSITIONED_WITH_SOURCE = 75
     COMMITTED_WITH_SOURCE = 76
+    EXPIRY_BEGUN = 77
     OFFSETS_PENDING = 83
 
 
@@ -161,6 +170,8 @@ def _write(record: _Record) -> Writer:
             return _write_commits(out, record.commits)
         case OffsetsMirrored():
             return Writer(_Kind.OFFSETS_MIRRORED).values(record.time_ms)
+        case ExpiryBegun():
+            return Writer(_Kind.EXPIRY_BEGUN).values(record.time_ms)
         case MemberStored():
             kind = _Kind.CLASSIC_MEMBER_STORED if record.member.classic else _Kind.MEMBER_STORED
             return _write_assigned(Writer(kind).values(record.group), record.member)
@@ -281,6 +292,7 @@ _READERS: Final[Mapping[int, Callable[[Reader], _Record]]] = {
         data.number(), data.text(), _read_commits(data)
     ),
     _Kind.OFFSETS_MIRRORED: lambda data: OffsetsMirrored(data.number()),
+    _Kind.EXPIRY_BEGUN: lambda data: ExpiryBegun(data.number()),
     _Kind.MEMBER_STORED: lambda data: MemberStored(data.text(), _read_assigned(data)),
     _Kind.CLASSIC_MEMBER_STORED: lambda data: MemberStored(data.text(), _read_classic(data)),
     _Kind.GROUP_CONVERTED: lambda data: GroupConverted(

@@ -7,6 +7,7 @@ from typing import Final
 
 from broker.features.groups.api import NO_OFFSET, AssignedMember, Commit, Source
 from broker.features.groups.records import (
+    ExpiryBegun,
     GroupConverted,
     GroupDeleted,
     GroupRecord,
@@ -25,7 +26,15 @@ COMMITS_PER_RECORD: Final = 200
 class GroupStore:
     """The result of all records that were written so far, including those not yet durable."""
 
-    __slots__ = ("commits", "count", "groups", "members", "time_ms", "unmirrored")
+    __slots__ = (
+        "commits",
+        "count",
+        "expiry_begun_ms",
+        "groups",
+        "members",
+        "time_ms",
+        "unmirrored",
+    )
 
     def __init__(self) -> None:
         self.groups: dict[str, GroupStored] = {}
@@ -39,6 +48,8 @@ class GroupStore:
         """The commits and deletions of which the partitions may have no copy yet."""
         self.time_ms = 0
         """The earliest time that the next commit may have."""
+        self.expiry_begun_ms = 0
+        """When the offsets of running groups began to expire, or 0 if they do not yet."""
 
     @property
     def names(self) -> set[str]:
@@ -83,6 +94,8 @@ class GroupStore:
                     del self.members[record.group]
             case OffsetsCommitted():
                 self._commit(record.group, record.commits)
+            case ExpiryBegun():
+                self.expiry_begun_ms = record.time_ms
             case OffsetsMirrored():
                 self.time_ms = max(self.time_ms, record.time_ms)
                 self.unmirrored = {
@@ -118,6 +131,8 @@ class GroupStore:
                 yield OffsetsCommitted(group, (one,))
         if self.time_ms:
             yield self.mirrored
+        if self.expiry_begun_ms:
+            yield ExpiryBegun(self.expiry_begun_ms)
 
 
 def committed(group: str, commits: Sequence[Commit]) -> Iterator[OffsetsCommitted]:

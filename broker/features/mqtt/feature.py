@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -178,6 +179,13 @@ class Mqtt(TopicFeature):
     def maintain(self) -> None:
         if self.coordinator is not None:
             self.coordinator.maintain()
+
+    def deadlines_ms(self) -> Iterator[int]:
+        yield from self.store.retained.deadlines_ms()
+        if not self._topic.policies.expiry_suspended:
+            for session in self.store.sessions.values():
+                if not session.share:
+                    yield session.opened.offline_ms + 1000 * session.opened.expiry_s
 
     async def hand_off(self) -> None:
         if self.coordinator is not None:

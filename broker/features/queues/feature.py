@@ -73,6 +73,10 @@ class Queues(TopicFeature):
         if self.coordinator is not None:  # a change may have waited for the end of an upgrade
             self.coordinator.follow_policies()
 
+    def deadlines_ms(self) -> Iterator[int]:
+        if self.own is not None and self.own.awaits_rules:
+            yield 0
+
     def close(self, error: MagnetarError) -> None:
         for one in (self.own, self.coordinator):
             if one is not None:

@@ -127,6 +127,11 @@ class OwnedQueue:
         is_in_memory = bool(self._queue.incarnation)
         return is_in_memory or self._has_deadline or self.dead_letters.is_busy
 
+    @property
+    def awaits_rules(self) -> bool:
+        """Whether the subscription may lack a time to live that a policy of queues has set."""
+        return self._applied is None or self._was_paused
+
     # --- rules
 
     @property

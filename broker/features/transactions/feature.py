@@ -87,6 +87,11 @@ class Transactions(TopicFeature):
         if self._ids is not None:
             self._ids.maintain()
 
+    def deadlines_ms(self) -> Iterator[int]:
+        retention_ms = self._context.limits.transactional_id_retention_ms
+        for producer in self.store.producers.values():
+            yield producer.used_ms + retention_ms
+
     def close(self, error: MagnetarError) -> None:
         for one in (self._participant, self._coordinator):
             if one is not None:

@@ -9,17 +9,12 @@ from broker.api.refusal import Refusal
 from broker.api.requests import TopicDescription
 from broker.api.transactions import ProducerEpoch
 from broker.features.groups.api import (
-    CONSUMER,
     NO_OFFSET,
-    AssignedDescription,
     Caller,
     Commit,
-    GroupDescription,
-    GroupError,
-    Problem,
 )
-from broker.features.groups.consumer_protocol import topics_in
 from broker.features.groups.coordinator import MAX_METADATA_BYTES, has_moved
+from broker.features.groups.expiry import subscribed_topics
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import FAILURES, GROUPS, PENDING_OFFSETS, Code, code_of
 from broker.protocols.kafka.messages import commits as wire
@@ -183,7 +178,7 @@ class Commits:
         try:
             coordinator = await self._client.coordinator(request.group, DELETE)
             topics, refused = await self._topics([one.name for one in request.topics], READ)
-            subscribed = _subscribed(coordinator.describe(request.group))
+            subscribed = subscribed_topics(coordinator.describe(request.group))
             for wanted in request.topics:
                 topic, found = topics.get(wanted.name), [*map(wire.PartitionResult, wanted.indexes)]
                 results.append(wire.TopicResult(wanted.name, found))
@@ -227,20 +222,3 @@ def _without_repeats(wanted: Sequence[wire.WantedOffsets]) -> list[wire.WantedOf
     for one in wanted:
         indexes.setdefault(one.name, {}).update(dict.fromkeys(one.indexes))
     return [wire.WantedOffsets(name, [*found]) for name, found in indexes.items()]
-
-
-def _subscribed(group: GroupDescription | AssignedDescription) -> set[str]:
-    """Return the topics of a group's members. Raises GroupError if they are unknown."""
-    if isinstance(group, AssignedDescription):
-        members = [member for member, _ in group.members]
-        matched = {topic.name for member in members for topic in member.topics.values()}
-        # A named topic may have been created since the member's last heartbeat.
-        return matched.union(*(member.wanted.topics for member in members))
-    if group.members and group.protocol_type != CONSUMER:
-        raise GroupError(Problem.NOT_EMPTY)
-    subscribed: set[str] = set()
-    for metadata in (one for member in group.members for one in member.protocols.values()):
-        if (topics := topics_in(metadata)) is None:
-            raise GroupError(Problem.NOT_EMPTY)
-        subscribed |= topics
-    return subscribed

@@ -34,6 +34,7 @@ Modules, in reading order:
 - `events`: lists the history of events
 - `suspended_expiry`: finds where expiry is suspended, for a diagnosis
 - `expiry`: deletes inactive topics and expired subscriptions
+- `topic_users`: finds the subscriptions and groups that keep a topic without being its clients
 - `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
 - `store_check`: checks a broker's object store for a diagnosis
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one

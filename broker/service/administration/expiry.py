@@ -10,6 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 from broker.access.context import acting_as
 from broker.access.rules import PROTECTED_POLICIES
@@ -19,20 +20,30 @@ from broker.cluster.ownership.ownership import preferred
 from broker.service.administration.operation_values import Proposal
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.routing import Routing
+from broker.service.administration.topic_users import TopicUsers
 from broker.service.broker import Broker
 from broker.topic.inactivity import WHOLE_TOPIC, last_uses
 from magnetar.errors import MagnetarError, NotFound, ResourceInUse
 from magnetar.topic import TopicName
-from metadata.activity import KEPT, running_since_ms
+from metadata.activity import KEPT
 from metadata.levels import INACTIVITY
 from metadata.operations import OperationKind, Targets
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
 from serverlib.in_turns import in_turns
+from tenants.expiry_periods import SUBSCRIPTION_EXPIRY, TOPIC_EXPIRY
 from tenants.policies import TopicPolicies
 
 _log = logging.getLogger(__name__)
+
+
+class _Rules(NamedTuple):
+    """A topic's policies, and the earliest times from which their periods count."""
+
+    policies: TopicPolicies
+    subscriptions_since_ms: int
+    topic_since_ms: int
 
 
 class ExpiryScanner:
@@ -59,11 +70,11 @@ class ExpiryScanner:
         self._cached = broker.parts.cached_topics
         self._cached_topics = TopicRepository(self._cached.store)
         self._cached_records = PartitionedTopicRepository(self._cached.store)
-        self._incarnations: set[str] = set()
-        self._running_since_ms = 0
+        self._users = TopicUsers(broker=broker, store=store, routing=routing)
 
     async def scan(self) -> None:
         """Scan once. Raises MetadataError."""
+        self._users.begin_scan()
         async for name in self._with_policy():
             if not self._broker.serving or self._broker.parts.site.level() < INACTIVITY:
                 return
@@ -99,37 +110,52 @@ class ExpiryScanner:
         return chosen is not None and chosen.broker_id == broker.settings.broker_id
 
     async def _check(self, name: TopicName) -> None:
-        policies = await self._policies(name)
-        if not _is_on(policies):
+        if not _is_on(await self._policies(name)):
             return
         try:
             record = await self._cached_records.read(name.full)
         except NotFound:
             return
-        await self._follow_brokers()
+        rules = await self._rules(name)
         if isinstance(record, PartitionedTopicRecord):
-            await self._check_partitioned(name, record, policies)
+            await self._check_partitioned(name, record, rules)
         elif not record.deleting:
-            await self._check_plain(name, record, policies)
+            await self._check_plain(name, record, rules)
 
-    async def _follow_brokers(self) -> None:
-        incarnations = {broker.incarnation for broker in self._broker.directory.all()}
-        if incarnations != self._incarnations:
-            now_ms = self._clock.wall_ms()
-            self._running_since_ms = await running_since_ms(self._store, incarnations, now_ms)
-            self._incarnations = incarnations
+    async def _rules(self, name: TopicName) -> _Rules:
+        running_ms = await self._broker.parts.uptime.since_ms()
+        policies = await self._policies(name)  # first, so that the times are no older
+        return _Rules(
+            policies,
+            max(running_ms, await self._cached.turned_on_ms(name, SUBSCRIPTION_EXPIRY)),
+            max(running_ms, await self._cached.turned_on_ms(name, TOPIC_EXPIRY)),
+        )
 
-    def _is_due(self, key: str, used_ms: int, policies: TopicPolicies) -> bool:
+    def _is_due(self, key: str, used_ms: int, rules: _Rules) -> bool:
         """Return whether a subscription, or `WHOLE_TOPIC`, has been unused for long enough."""
-        unused_ms = self._clock.wall_ms() - max(used_ms, self._running_since_ms)
+        policies = rules.policies
+        since_ms = rules.topic_since_ms if key == WHOLE_TOPIC else rules.subscriptions_since_ms
+        unused_ms = self._clock.wall_ms() - max(used_ms, since_ms)
         if key != WHOLE_TOPIC:
             return policies.expires_subscriptions and unused_ms >= policies.subscription_expiry_ms
         if set(policies.clusters) - {self._broker.peers.own_name}:
             return False
         return policies.expires_topic and unused_ms >= policies.inactive_topic_ms
 
-    def _due(self, uses: Targets, policies: TopicPolicies) -> list[str]:
-        return [key for key, used_ms in uses.items() if self._is_due(key, used_ms, policies)]
+    async def _due(self, name: TopicName, uses: Targets, rules: _Rules) -> list[str]:
+        """Return the keys that are unused for long enough, and that `TopicUsers` does not keep."""
+        due = [
+            key
+            for key, used_ms in uses.items()
+            if key != WHOLE_TOPIC
+            and self._is_due(key, used_ms, rules)
+            and not await self._users.is_share_group(name, key)
+        ]
+        if (used_ms := uses.get(WHOLE_TOPIC, KEPT)) != KEPT:
+            read_ms = await self._users.last_read_ms(name)
+            if self._is_due(WHOLE_TOPIC, max(used_ms, read_ms), rules):
+                due.append(WHOLE_TOPIC)
+        return [] if not due or await self._users.is_dead_letter_topic(name) else due
 
     async def _policies(self, name: TopicName) -> TopicPolicies:
         """Return the policies. A topic that only a superuser may delete never becomes inactive."""
@@ -151,42 +177,46 @@ class ExpiryScanner:
         return last_uses(activity, record, policies)
 
     async def _may_delete(self, record: TopicRecord) -> bool:
-        policies = await self._policies(TopicName.parse(record.name))
-        uses = self._stored_uses(record, policies)
-        return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], policies)
+        rules = await self._rules(TopicName.parse(record.name))
+        uses = self._stored_uses(record, rules.policies)
+        return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], rules)
 
     async def _pace(self) -> None:
         await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
 
     # --- topics without partitions
 
-    async def _check_plain(
-        self, name: TopicName, record: TopicRecord, policies: TopicPolicies
-    ) -> None:
+    async def _check_plain(self, name: TopicName, record: TopicRecord, rules: _Rules) -> None:
         broker = self._broker
         if broker.registry.get(name.full) is None:
             if broker.parts.ownership.registration_of(record.owner) is not None:
                 return
-            uses = self._stored_uses(record, policies)
-            if uses is not None and not self._due(uses, policies):
+            uses = self._stored_uses(record, rules.policies)
+            due = None if uses is None else await self._due(name, uses, rules)
+            if due == []:
                 return
             await self._pace()
-            if await self._delete_plain(name):
+            if due and WHOLE_TOPIC in due and await self._delete_plain(name):
                 return
         topic = await broker.existing_topic(name.full)
-        for subscription in [*topic.durable_subscriptions()]:
-            topic.refuse_if_closing()
-            if subscription.deleted:
-                continue
-            used_ms = topic.inactivity.last_use_of(subscription)
-            if self._is_due(subscription.name, used_ms, topic.policies):
-                backlog = subscription.backlog_messages
-                await topic.delete_subscription(subscription.name)
-                _log_expired(name, subscription.name, backlog, policies)
         topic.refuse_if_closing()
-        if WHOLE_TOPIC in self._due(topic.inactivity.last_uses(), policies):
+        uses = topic.inactivity.last_uses()
+        due = await self._due(name, uses, rules)
+        topic.refuse_if_closing()
+        if WHOLE_TOPIC in due and topic.inactivity.last_uses()[WHOLE_TOPIC] == uses[WHOLE_TOPIC]:
             await broker.unload(topic)
             await self._delete_plain(name)
+            return
+        for key in due:
+            topic.refuse_if_closing()
+            subscription = topic.state.subscriptions.get(key)
+            if subscription is None or subscription.deleted:
+                continue
+            used_ms = topic.inactivity.last_use_of(subscription)
+            if self._is_due(key, used_ms, rules._replace(policies=topic.policies)):
+                backlog = subscription.backlog_messages
+                await topic.delete_subscription(key)
+                _log_expired(name, key, backlog, rules.policies)
 
     async def _delete_plain(self, name: TopicName) -> bool:
         record, version = await self._topics.get(name.full)
@@ -200,7 +230,7 @@ class ExpiryScanner:
     # --- partitioned topics
 
     async def _check_partitioned(
-        self, name: TopicName, record: PartitionedTopicRecord, policies: TopicPolicies
+        self, name: TopicName, record: PartitionedTopicRecord, rules: _Rules
     ) -> None:
         if record.deleting:
             if record.expiring:
@@ -209,14 +239,14 @@ class ExpiryScanner:
         uses: dict[str, int] = {}
         loaded = []
         async for partition in self._partitions(record, self._cached_topics):
-            found = self._stored_uses(partition, policies)
+            found = self._stored_uses(partition, rules.policies)
             if found is None:
                 found = await self._ask_owner(partition)
                 loaded.append(TopicName.parse(partition.name))
             uses |= {key: max(used_ms, uses.get(key, 0)) for key, used_ms in found.items()}
         if not uses:  # no partition was ever used, and one must store the time
             await self._broker.catalog.obtain(name.with_partition(0), must_exist=True)
-        due = self._due(uses, policies)
+        due = await self._due(name, uses, rules)
         if WHOLE_TOPIC not in due:
             for subscription in due:
                 await self._expire_everywhere(record, subscription)

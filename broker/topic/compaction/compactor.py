@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
@@ -14,6 +14,7 @@ from broker.settings import BrokerLimits
 from broker.topic.compaction.ages import EXPIRY_STEPS, Ages, expiry_ms
 from broker.topic.compaction.rewrite import Expiry, Rewrite
 from broker.topic.compaction.survivors import TombstoneRules
+from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.topic_log import TopicLog
 from ledger.position import BEFORE_FIRST
 from magnetar.admin.topic_values import CompactionStats
@@ -232,6 +233,40 @@ class Compactor:
             if not log.managed.record.compaction.target and (end := await self._due_end()):
                 await self._request(end)
         self.resume()
+
+    def possible_deadlines_ms(self) -> Iterator[int]:
+        """Yield the times at which a compaction, or an expiry of compacted messages, may be due."""
+        if self.needed_from is None:
+            return
+        record = self._host.log.managed.record
+        policies = self._host.policies
+        run = record.compaction.run
+        oldest_uncompacted_ms, oldest_compacted_ms = self.ages.last_read()
+        yield 0
+        last = last_entry_of(run)
+        uncompacted = [
+            info
+            for info in record.ledgers
+            if info.entries > 0
+            and (info.ledger_id, info.entries - 1) > (last.ledger_id, last.entry_id)
+        ]
+        if uncompacted:
+            size_bytes = sum(info.size_bytes for info in uncompacted)
+            closed_ms = uncompacted[-1].closed_ms
+            min_lag_ms = policies.compaction_min_lag_ms
+            if 0 < threshold_bytes(policies, run) <= size_bytes:
+                yield closed_ms + min_lag_ms
+            if dirty_bytes(policies, run) <= size_bytes:
+                yield closed_ms + min_lag_ms
+                yield closed_ms + policies.max_ledger_age_ms
+            if policies.compaction_max_lag_ms:
+                lag_ms = max(policies.compaction_max_lag_ms, min_lag_ms)
+                yield oldest_uncompacted_ms + lag_ms
+        age_ms = expiry_ms(policies)
+        expires = policies.expires_compacted and not policies.expiry_suspended
+        if run is not None and expires and age_ms != math.inf:
+            yield (oldest_compacted_ms or run.compacted_ms) + int(age_ms)
+            yield run.compacted_ms + int(age_ms)
 
     async def _due_end(self) -> int:
         """Return the ordinal up to which the policies want the log compacted now, or 0."""

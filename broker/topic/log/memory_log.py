@@ -347,7 +347,7 @@ class MemoryLog(LogPositions):
             " itself when no longer in use"
         )
 
-    async def close(self, _successor: object = None) -> None:
+    async def close(self, _successor: object = None, _activity: object = None) -> None:
         """Reject further appends. Entries stay readable until `abandon` is called."""
         self.error = self.error or LedgerClosed(f"{self._record.name} is closed")
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -286,6 +286,27 @@ class BacklogQuota:
             await self._read_first_ordinals()
         self._check()
         await self._check_age()
+
+    def deadlines_ms(self) -> Iterator[int]:
+        """Yield 0 while an eviction is unfinished."""
+        if self._evicting is not None:
+            yield 0
+
+    def possible_deadlines_ms(self) -> Iterator[int]:
+        """Yield the times from which messages may have to be evicted."""
+        policies = self._host.policies
+        evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
+        if not evicts or policies.expiry_suspended:
+            return
+        floor = self._floor()
+        if floor >= self._log.end_ordinal:
+            return
+        yield 0
+        if policies.backlog_quota_age_ms != UNLIMITED:
+            oldest_ms = self._log.append_time_ms
+            if self._oldest is not None and self._oldest[0] == floor:
+                oldest_ms = self._oldest[1]
+            yield oldest_ms + policies.backlog_quota_age_ms + 1
 
     async def _check_age(self) -> None:
         limit_ms = self._host.policies.backlog_quota_age_ms

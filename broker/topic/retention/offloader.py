@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
@@ -218,6 +218,21 @@ class Offloader:
             *to_free(log.record, policies, now_ms),
             *to_upload(log.record, policies, now_ms, log.bytes_of),
         ]
+
+    def deadlines_ms(self) -> Iterator[int]:
+        """Yield the times at which ledgers are to be uploaded, or to leave the bookies."""
+        if self.unavailable:
+            return
+        record = self._managed.record
+        policies = self._host.policies
+        if record.offload_below or self.due():
+            yield 0
+        for info in record.ledgers:
+            if info.offload is None:
+                if info.entries > 0 and policies.offload_threshold_ms > UNLIMITED:
+                    yield (info.last_append_ms or info.closed_ms) + policies.offload_threshold_ms
+            elif info.on_bookies and policies.offload_deletion_lag_ms > UNLIMITED:
+                yield info.offload.offloaded_ms + policies.offload_deletion_lag_ms
 
     async def _run(self) -> None:
         offloading = self._context.offloading

@@ -13,7 +13,8 @@ closed at its maximum age.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 from typing import Protocol
 
@@ -88,6 +89,27 @@ class Retention:
             await self._delete(gone)
         if not self._host.policies.expiry_suspended:
             await self._host.compactor.expire_below(holds.kept_from())
+
+    def possible_deadlines_ms(self) -> Iterator[int]:
+        """Yield the times from which the oldest ledger may be deletable."""
+        log = self._log
+        ledgers = log.managed.record.ledgers
+        policies = self._host.policies
+        if not ledgers or not ledgers[0].closed_ms or policies.expiry_suspended:
+            return
+        is_needed = self._host.holds.log_kept_from(once_copied=True) < log.end_ordinal
+        if is_needed and len(ledgers) == 1:
+            return
+        size_bytes = sum(info.size_bytes for info in ledgers[1:])
+        is_large = UNLIMITED < policies.retention_bytes <= size_bytes
+        if is_large or log.offsets.start >= log.end_ordinal:
+            yield ledgers[-1].closed_ms
+        if (until_ms := retained_until_ms(ledgers[0], policies)) == math.inf:
+            return
+        yield max(int(until_ms), ledgers[0].closed_ms)
+        if policies.retention_ms and log.offsets.is_indexed:  # timestamps may be ahead
+            yield self.future_timestamps.found_ms + int(policies.retention_ms)
+            yield int(until_ms) + max_ahead_ms(policies)
 
     async def _unretained(self, consumed: int) -> list[LedgerInfo]:
         deletable = await self.deletable(consumed)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -90,6 +91,11 @@ class SkippedMessages:
             self._write(MessagesSkipped(first=0, end=offsets.skipped[-1].end, until_ms=0))
         if (now_ms := self._clock.wall_ms()) >= self._restored_until_ms:
             offsets.forget_skipped(now_ms)
+
+    def possible_deadlines_ms(self) -> Iterator[int]:
+        """Yield the times at which ranges end."""
+        for skipped in self._topic.log.offsets.skipped:
+            yield max(skipped.until_ms, self._restored_until_ms)
 
     def _keep(self, start: int, floor: int) -> None:
         now_ms = self._clock.wall_ms()

@@ -7,6 +7,7 @@ unacknowledged messages periodically, with a limited number of reads per scan.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import chain
 from typing import Protocol
 
@@ -63,6 +64,8 @@ class BacklogExpiry:
         self._quiet_until_ms: int | None = 0
         self._unfinished = False
         """Whether the last scan stopped early, at a limit on reads or pending dead letters."""
+        self._lasting_messages = 0
+        """The size of the backlog, if the last scan found that none of it can expire."""
 
     async def run(self) -> None:
         """Scan the backlog once for expired messages.
@@ -71,7 +74,7 @@ class BacklogExpiry:
         """
         host = self._host
         if host.policies.expiry_suspended:
-            self._quiet_until_ms = 0
+            self.changed()
             self._unfinished = False
             return
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
@@ -81,7 +84,8 @@ class BacklogExpiry:
         floor = host.cursor.floor
         if floor != self._seen_floor:
             # The cursor is moving, so dispatch expires the messages.
-            self._seen_floor, self._quiet_until_ms = floor, 0
+            self._seen_floor = floor
+            self.changed()
             return
         now_ms = self._clock.wall_ms()
         if self._quiet_until_ms is None or now_ms < self._quiet_until_ms:
@@ -94,7 +98,7 @@ class BacklogExpiry:
         try:
             await self._read_head()
         except BaseException:
-            self._quiet_until_ms = 0  # the scan is incomplete, so the next one must repeat it
+            self.changed()  # the scan is incomplete, so the next one must repeat it
             raise
         if host.backlog_messages < before:
             host.wake()  # expired messages may have counted towards a limit
@@ -137,6 +141,17 @@ class BacklogExpiry:
     def changed(self) -> None:
         """Force the next scan to check the backlog, for example after a policy change."""
         self._quiet_until_ms = 0
+        self._lasting_messages = 0
+
+    def deadlines_ms(self) -> Iterator[int]:
+        """Yield when the oldest message expires, or 0 if a scan has to find that out."""
+        host = self._host
+        if host.policies.expiry_suspended or not host.backlog_messages:
+            return
+        if host.cursor.floor != self._seen_floor:
+            yield 0
+        elif self._quiet_until_ms is not None and self._lasting_messages != host.backlog_messages:
+            yield self._quiet_until_ms
 
     async def _expire_until(self, time_ms: int, *, by_ttl: bool) -> None:
         """Discard the messages appended up to this time, except for messages in flight.
@@ -188,12 +203,15 @@ class BacklogExpiry:
         if self._host.backlog_messages == 0:
             return
         self._quiet_until_ms, self._unfinished = None, False
+        self._lasting_messages = 0
         after = await self._log.before_ordinal(floor)
         for turn in range(READS_PER_SCAN):
             count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
             entries = await self._log.read_stable(after, count, READ_BYTES)
             if not entries or self._host.awaits_compacted:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
+                if not (entries or self._in_flight.messages):
+                    self._lasting_messages = self._host.backlog_messages
                 break
             if ttl_ms := self._host.policies.message_ttl_ms:
                 until_ms = self._clock.wall_ms() - ttl_ms

@@ -122,6 +122,8 @@ class SubscriptionHost(Protocol):
 
     async def delete_subscription(self, name: str) -> None: ...
 
+    def dead_letter_topic_changed(self) -> None: ...
+
     async def until_reached(self, wait: EpochWait) -> None: ...
 
     def acknowledged(self, subscription: Subscription) -> None:
@@ -519,6 +521,8 @@ class Subscription:
             )
             self.options.restore(options)
             records.append(options)
+            if settings.max_deliveries or settings.dead_letter_topic:
+                self._host.dead_letter_topic_changed()
         return records
 
     async def _store_settings(self, settings: SubscriptionSettings) -> None:

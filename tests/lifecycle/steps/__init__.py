@@ -31,6 +31,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     transactions,
     undecided,
     users,
+    waiting,
 )
 from tests.lifecycle.steps.registry import STEPS, Step
 

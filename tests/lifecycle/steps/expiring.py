@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from magnetar import InitialPosition
 from magnetar.errors import TopicNotFound
+from metadata.share_groups import ShareGroupRepository
 from tests.lifecycle.checks import check_topic
 from tests.lifecycle.model import Topic
 from tests.lifecycle.sites import Site
@@ -25,14 +26,16 @@ AT_ONCE = {
 
 @step(1, lambda world: open_topics(world) if world.replicating or not world.standby else [])
 async def expire_subscriptions(world: World, topic: Topic) -> None:
-    """Subscriptions without workers are deleted, unless they are replicated."""
+    """Subscriptions without workers are deleted, unless they are replicated or share groups."""
     await check_topic(world, topic)
     await world.leave(worker for worker in world.workers if isinstance(worker, Puller))
     await world.until_connected(world.workers)
+    share_groups = ShareGroupRepository(world.active.cluster.sessions["b0"])
     expiring = {
         name
         for name, subscription in topic.subscriptions.items()
         if not (world.replicating or world.workers_of(subscription))
+        and topic.name not in (await share_groups.get("public", "shop", name)).topics
     }
     world.note(f"{sorted(expiring)} expire")
     await world.admin.policies.set({"subscription_expiry_ms": 1}, topic=full(topic))

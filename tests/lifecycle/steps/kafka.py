@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -177,7 +178,7 @@ async def change_kafka_configs(world: World, topic: Topic) -> None:
 
 
 @asynccontextmanager
-async def _temporary_topic(site: Site, policies: dict[str, int]) -> AsyncIterator[TopicName]:
+async def temporary_topic(site: Site, policies: dict[str, int]) -> AsyncIterator[TopicName]:
     """Create a topic for one step, outside the model's namespace."""
     name = TopicName.parse("persistent://public/default/temporary")
     await site.admin.topics.create(name.full, 1)
@@ -192,7 +193,7 @@ async def publish_large_message(world: World, site: Site) -> None:
     """Publish more than 8 MiB with the SDK, and fetch it after the topic is loaded again."""
     value = world.random.randbytes(9 << 20)
     policies = {"max_message_size_bytes": 10 << 20, "retention_minutes": -1}
-    async with _temporary_topic(site, policies) as name:
+    async with temporary_topic(site, policies) as name:
         async with await site.operator.create_producer(
             name.full, send_timeout_millis=0
         ) as producer:
@@ -206,7 +207,7 @@ async def publish_large_message(world: World, site: Site) -> None:
 @step(1.5, lambda world: active_site(world) if world.clock.wall_offset_ms < MAX_AHEAD_MS else [])
 async def retain_future_timestamp(world: World, site: Site) -> None:
     """Check that retention deletes an expired record, and keeps one whose timestamp is ahead."""
-    async with _temporary_topic(site, {"retention_minutes": 1}) as name:
+    async with temporary_topic(site, {"retention_minutes": 1}) as name:
         offsets = []  # after a restore, they do not begin at 0
         for ahead_ms in (0, 30 * 60_000, 0):
             content = wire.batch((world.clock.wall_ms() + ahead_ms, None, b"x", ()))
@@ -230,7 +231,7 @@ async def retain_future_timestamp(world: World, site: Site) -> None:
 
 
 @dataclass
-class _Group:
+class Group:
     """A new consumer group at one site, which reads the first partition of a topic."""
 
     site: Site
@@ -251,6 +252,21 @@ class _Group:
 
     async def offset(self) -> int:
         return (await self._call(lambda x: x.committed(self.name, self.topic.local))).offset
+
+    async def join(self, topic: str) -> str:
+        """Become the only member, with a session that needs no heartbeat. Return its id."""
+        subscription = struct.pack(f">hih{len(topic)}s", 0, 1, len(topic), topic.encode())
+        protocols = [groups.GroupProtocol("range", subscription)]
+        join = groups.JoinGroupRequest(self.name, 600_000, 1_000, "", None, "consumer", protocols)
+        joined = await self._call(lambda client: client.call(join, 3))
+        sync = groups.SyncGroupRequest(self.name, joined.generation, joined.member_id)
+        await self._call(lambda client: client.call(sync))
+        return joined.member_id
+
+    async def leave(self, member_id: str) -> None:
+        await self._call(
+            lambda client: client.call(groups.LeaveGroupRequest(self.name, member_id), 1)
+        )
 
     async def delete(self) -> None:
         async def delete(client: RawClient):
@@ -274,7 +290,7 @@ def _values_after(batches: dict[int, set[bytes | None]], offset: int) -> set[byt
     return {value for end, values in batches.items() if end > offset for value in values}
 
 
-async def _check_standby(there: _Group, owed: set[bytes | None]) -> None:
+async def _check_standby(there: Group, owed: set[bytes | None]) -> None:
     name, translated, stored = there.topic, await there.offset(), await there.batches()
     require(translated >= 0, MANUAL, f"the standby has no offset for a group of {name}")
     skipped = (owed & _values_after(stored, -1)) - _values_after(stored, translated)
@@ -294,7 +310,7 @@ async def _until_deleted(world: World, name: TopicName, group: str) -> None:
 async def reset_kafka_group(world: World, topic: Topic) -> None:
     """Reset a group to the start through the admin API, and check what its clients would get."""
     name, group = TopicName.parse(full(topic)), f"reset-{world.random.getrandbits(32)}"
-    here, namespace = _Group(world.active, name, group), f"{name.tenant}/{name.namespace}"
+    here, namespace = Group(world.active, name, group), f"{name.tenant}/{name.namespace}"
     await here.commit(before := world.random.choice([0, *await here.batches()]))
     preview = await world.admin.groups.preview_reset(
         group, "earliest", namespace=namespace, topic=name.local, partition=0
@@ -307,7 +323,7 @@ async def reset_kafka_group(world: World, topic: Topic) -> None:
     owed = _values_after(batches, offset)
     require(owed == _values_after(batches, -1), LOST, f"a group skips messages after {preview}")
     if world.replicating:
-        await repeat_check(partial(_check_standby, _Group(world.standby, name, group), owed))
+        await repeat_check(partial(_check_standby, Group(world.standby, name, group), owed))
     await world.admin.groups.delete(group, namespace=namespace)
     await _until_deleted(world, name, group)
 
@@ -316,7 +332,7 @@ async def reset_kafka_group(world: World, topic: Topic) -> None:
 async def move_kafka_group(world: World, topic: Topic) -> None:
     """Commit at the active site and reset, and check that the standby would skip nothing."""
     name, group = TopicName.parse(full(topic)), f"moving-{world.random.getrandbits(32)}"
-    here, there = _Group(world.active, name, group), _Group(world.standby, name, group)
+    here, there = Group(world.active, name, group), Group(world.standby, name, group)
     batches = await here.batches()
     for offset in sorted(world.random.choices([0, *batches], k=2), reverse=True):
         await here.commit(offset)

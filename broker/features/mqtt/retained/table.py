@@ -135,6 +135,16 @@ class RetainedTable:
         recent_bytes = sum(one.memory_bytes for one in self._in_memory())
         return max(self._stored_index_bytes, 0) + recent_bytes + self._cached_bytes
 
+    def deadlines_ms(self) -> Iterator[int]:
+        """Yield the times at which messages expire, or 0 if the runs were not read yet."""
+        if not self.is_loaded:
+            yield 0
+        for recent in self._in_memory():
+            if recent.has_expiry:
+                yield from (row.expires_ms for row in recent.rows.values() if row.expires_ms)
+        for run in self.runs:
+            yield from (page.expires_ms for page in run.pages if page.expires_ms)
+
     # --- changes
 
     def set_runs(self, runs: list[Run], covered: int) -> None:

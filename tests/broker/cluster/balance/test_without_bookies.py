@@ -50,7 +50,7 @@ async def test_a_drain_moves_a_topic_that_cannot_be_closed(monkeypatch):
     async with world() as made:
         old, new = await pair(made)
         await publisher_at(old)
-        monkeypatch.setattr((await old.topic()).log.managed, "close", lambda _: asyncio.Future())
+        monkeypatch.setattr((await old.topic()).log.managed, "close", lambda *_: asyncio.Future())
 
         assert await old.broker.balancer.drain(True) == 0
 

@@ -7,13 +7,14 @@ from dataclasses import replace
 import pytest
 
 from broker.cluster.ownership.ownership import preferred
-from broker.cluster.ownership.topic_scanner import dues_ms_of
+from broker.topic.deadlines import RETRY_MS
+from broker.topic.retention.offloader import Offloader
 from magnetar.errors import ConnectionFailed, ConnectionLoss, NotFound
 from magnetar.ids import LedgerId
 from magnetar.topic import TopicName
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.administration import TenantAdministration
-from tenants.policies import BacklogQuotaPolicy, TopicPolicies
+from tenants.policies import TopicPolicies
 from tests.broker.prepared_topics import FAST, prepared
 from tests.broker.world import TOPIC, Node, Publisher, Subscriber, World, position_of, world
 from tests.support.waiting import eventually
@@ -73,8 +74,7 @@ async def test_a_time_to_live_goes_on_too() -> None:
         await Subscriber.open(node, permits=0)
         await (await Publisher.open(node)).publish(b"x")
         await unloaded(node)
-        assert await visited(node) == 1  # it might have been consumed under another policy
-        await unloaded(node)
+        assert await visited(node) == 0
         node.clock.wall_offset_ms = 61_000
 
         assert await visited(node) == 1
@@ -82,19 +82,65 @@ async def test_a_time_to_live_goes_on_too() -> None:
         assert await ledgers_kept(made) == 0
 
 
-async def test_a_topic_for_which_nothing_can_be_done_is_not_visited_again_and_again() -> None:
+async def test_a_topic_for_which_nothing_can_be_done_is_not_visited() -> None:
     async with world() as made:
         node = await prepared(made, TopicPolicies())
         await Subscriber.open(node, permits=0)
         await (await Publisher.open(node)).publish(b"not consumed")
         await unloaded(node)
 
+        assert await visited(node) == 0
+        node.clock.wall_offset_ms = 1_000 * 3_600_000
+        assert await visited(node) == 0
+
+
+async def test_a_topic_without_a_deadline_is_visited_once() -> None:
+    async with world() as made:
+        node = await consumed_and_unloaded(made, TopicPolicies(retention_minutes=10))
+        record, version = await made.ground.topics.get(TOPIC)
+        older = replace(record, unloaded=replace(record.unloaded, deadline=None))
+        await made.ground.topics.update(older, version)
+
         assert await visited(node) == 1
         await unloaded(node)
         assert await visited(node) == 0
 
-        node.clock.wall_offset_ms = 25 * 3_600_000
+
+async def test_work_that_a_visit_cannot_do_is_retried_after_a_pause(monkeypatch) -> None:
+    monkeypatch.setattr(Offloader, "deadlines_ms", lambda _: [1])
+    async with world() as made:
+        node = await consumed_and_unloaded(made, TopicPolicies(retention_minutes=-1))
+        assert await visited(node) == 0
+        node.clock.wall_offset_ms = RETRY_MS
         assert await visited(node) == 1
+
+
+@pytest.mark.parametrize(
+    ("policies", "due_minutes"),
+    [
+        ({"retention_minutes": 2}, 2),
+        ({"retention_minutes": 2, "retention_bytes": 1 << 20}, 2),
+        ({"message_ttl_ms": 180_000}, 3),
+        ({"backlog_quota_age_ms": 240_000, "backlog_quota_policy": "evict_oldest"}, 4),
+    ],
+)
+async def test_a_topic_is_visited_at_its_deadline_and_not_before(policies, due_minutes) -> None:
+    async with world() as made:
+        node = await prepared(made, TopicPolicies().overlay(policies))
+        if "retention_minutes" not in policies:
+            await Subscriber.open(node, permits=0)
+        await (await Publisher.open(node)).publish(b"x")
+        await unloaded(node)
+        if await visited(node):  # unloading has closed the ledger
+            await unloaded(node)
+
+        node.clock.wall_offset_ms = due_minutes * 60_000 - 30_000
+        assert await visited(node) == 0
+        node.clock.wall_offset_ms += 30_001
+        assert await visited(node) == 1
+        await unloaded(node)
+        assert await ledgers_kept(made) == 0
+        assert await visited(node) == 0
 
 
 async def test_topics_of_a_dead_broker_are_maintained() -> None:
@@ -166,37 +212,6 @@ async def test_ledgers_whose_deletion_is_confirmed_are_forgotten_when_the_topic_
 
         assert (await made.ground.topics.get(TOPIC))[0].doomed_ledgers == ()
         assert await visited(node) == 0
-
-
-@pytest.mark.parametrize(
-    ("policies", "dues_ms"),
-    [
-        (TopicPolicies(), [1_000]),
-        (TopicPolicies(retention_minutes=2), [121_000]),
-        (TopicPolicies(retention_minutes=-1), []),
-        (TopicPolicies(retention_minutes=-1, retention_bytes=5), [1_000]),
-        (TopicPolicies().overlay({"retention_bytes": 5}), [1_000]),
-        (TopicPolicies(retention_minutes=-1, retention_bytes=6), []),
-        (TopicPolicies(retention_minutes=2, retention_bytes=5), [121_000, 1_000]),
-        (TopicPolicies(retention_minutes=-1, message_ttl_ms=7), [1_007]),
-        (TopicPolicies(retention_minutes=1, message_ttl_ms=90_000), [61_000, 91_000]),
-        (TopicPolicies(retention_minutes=-1, backlog_quota_age_ms=9), []),
-        (
-            TopicPolicies(
-                retention_minutes=-1,
-                backlog_quota_age_ms=9,
-                backlog_quota_bytes=1,
-                backlog_quota_policy=BacklogQuotaPolicy.EVICT_OLDEST,
-            ),
-            [1_009, 1_000],
-        ),
-    ],
-)
-def test_when_a_visit_may_free_something(policies: TopicPolicies, dues_ms: list[int]) -> None:
-    later = LedgerInfo(LedgerId(2), 1, 5, 1, 4_000, 3_000)
-    record = TopicRecord(TOPIC, ledgers=(LedgerInfo(LedgerId(1), 1, 1, 0, 2_000, 1_000), later))
-
-    assert dues_ms_of(record, policies) == dues_ms
 
 
 async def test_policies_of_the_topic_itself_count() -> None:

@@ -161,7 +161,7 @@ async def test_groups_and_offsets_are_deleted_only_while_unused(raw):
 async def test_only_a_group_without_members_expires(node, raw, loaded, monkeypatch):
     await raw.commit("idle", "t", 1)
     await raw.commit("active", "t", 1, *await raw.join_alone("active"))
-    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_MS", 0)
     now_ms = node.broker.clock.wall_ms()
 
     for days, expected in ((6, {"idle", "active"}), (8, {"active"})):

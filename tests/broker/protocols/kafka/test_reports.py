@@ -62,7 +62,7 @@ async def test_a_group_does_not_expire_while_a_transaction_commits_for_it(
     await raw.commit("g", "t", 1)
     producer = await Producer.start(raw)
     assert not await producer.commit_offset(2)
-    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_MS", 0)
     later_ms = node.broker.clock.wall_ms() + 8 * DAY_MS
     monkeypatch.setattr(type(node.broker.clock), "wall_ms", lambda _: later_ms)
 

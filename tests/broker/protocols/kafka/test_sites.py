@@ -501,7 +501,7 @@ async def test_a_group_expires_only_when_no_site_has_used_it(sites, monkeypatch)
         wall_ms = clock.wall_ms
         monkeypatch.setattr(clock, "wall_ms", lambda self: wall_ms(self) + days * DAY_MS)
         coordinator = (await site.topic(topic_of("g"))).features.open(Groups).open_coordinator()
-        coordinator._next_expiry_s = 0
+        coordinator._next_expiry_ms = 0
         coordinator.maintain()
 
     await pass_days(8, west)

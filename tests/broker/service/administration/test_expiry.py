@@ -6,66 +6,32 @@ from functools import partial
 
 import pytest
 
+from broker.protocols.kafka.messages import groups
 from broker.service.administration.expiry import ExpiryScanner
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.routed import RoutedTopics
-from broker.settings import BrokerLimits
-from magnetar import Client, ConsumerType, DeadLetterPolicy
+from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
 from metadata import paths
-from metadata.topics import TopicRepository
 from tests.broker.protocols.kafka import raw as kafka
+from tests.broker.protocols.kafka.sharing import delete_group
 from tests.broker.protocols.mqtt import raw as mqtt
+from tests.broker.service.administration.scanned import (
+    CAUGHT_UP,
+    HOUR_MS,
+    NAMESPACE,
+    SUBSCRIPTIONS,
+    TOPICS,
+    site,
+)
 from tests.broker.topic.replication import clusters as replicated
-from tests.support.cluster import InProcessCluster
+from tests.sim.kafka.share_member import ShareMember
 from tests.support.waiting import eventually
 
-HOUR_MS = 3_600_000
 WAIT_MS = 30_000
-NAMESPACE = "public/default"
-TOPICS = {"delete_inactive_topics": True, "inactive_topic_ms": "10h"}
-CAUGHT_UP = TOPICS | {"inactive_topic_mode": "subscriptions_caught_up"}
-SUBSCRIPTIONS = {"subscription_expiry_ms": "10h"}
-LIMITS = BrokerLimits(topic_scan_loads_per_second=10_000, topic_scan_reads_per_second=100_000)
-
 both_kinds = pytest.mark.parametrize("partitions", [0, 3])
 
-
-class Site(InProcessCluster):
-    def connect(self) -> None:
-        self.client = Client(f"magnetar://{self.brokers['b1'].address}", clock=self.clock)
-        self.admin = self.client.admin
-
-    async def set(self, policies) -> None:
-        await self.admin.policies.set(policies, namespace=NAMESPACE)
-        for node in self.brokers.values():
-            await node.broker.parts.metadata_cache.catch_up()
-            await node.broker.parts.maintenance._follow_policies()
-        await self.scan()
-
-    async def scan(self, *, after_hours: int = 0) -> None:
-        self.clock.wall_offset_ms += after_hours * HOUR_MS
-        for node in [*self.brokers.values()] * 2:
-            await node.broker.topic_scanner.expire()
-
-    async def topics(self) -> list[str]:
-        names = await TopicRepository(self.sessions["b1"]).list("public", "default")
-        return sorted({name.rpartition("/")[2].partition("-partition-")[0] for name in names})
-
-    async def send(self, topic: str, **options) -> None:
-        async with self.client.create_producer(topic) as producer:
-            await producer.send(b"message", **options)
-
-    def loaded(self) -> list:
-        return [topic for node in self.brokers.values() for topic in node.broker.registry.all()]
-
-
-@pytest.fixture
-async def site():
-    async with Site(brokers=("b1", "b2"), limits=LIMITS, kafka_port=0, mqtt_port=0) as started:
-        started.connect()
-        yield started
-        await started.client.close()
+__all__ = ["site"]
 
 
 async def test_nothing_is_loaded_or_stored_by_default(site):
@@ -244,6 +210,137 @@ async def test_time_starts_again(site, interruption):
     await site.scan(after_hours=6)
     assert await site.topics() == ["t"]
     assert not await site.admin.subscriptions.list("t")
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("off", "on"),
+    [
+        ({"subscription_expiry_ms": 0, "delete_inactive_topics": False}, TOPICS | SUBSCRIPTIONS),
+        ({"expiry_suspended": True}, {"expiry_suspended": None}),
+    ],
+    ids=["off", "suspended"],
+)
+@pytest.mark.parametrize("level", ["cluster", "namespace", "topic"])
+async def test_time_starts_again_with_a_policy_that_no_scan_saw_off(
+    site, level, off, on, partitions
+):
+    async def change(policies) -> None:
+        scopes = {
+            "cluster": [{}],
+            "namespace": [{"namespace": NAMESPACE}],
+            "topic": [{"topic": "empty"}, {"topic": "t"}],
+        }
+        for scope in scopes[level]:
+            await site.admin.policies.set(policies, **scope)
+
+    for name in ("empty", "t"):
+        await site.admin.topics.create(name, partitions)
+    await site.admin.subscriptions.create("t", "s")
+    await site.send("t")
+    await change(TOPICS | SUBSCRIPTIONS)
+    await site.set({})
+    for name in ("empty", "t"):
+        await site.admin.topics.unload(name)
+    await change(off)
+    site.clock.wall_offset_ms += 100 * HOUR_MS
+    await change(on)
+    await site.scan(after_hours=6)
+    assert await site.topics() == ["empty", "t"]
+    assert await site.admin.subscriptions.list("t") == ("s",)
+    await site.scan(after_hours=6)
+    assert await site.topics() == ["t"]
+    assert not await site.admin.subscriptions.list("t")
+
+
+@both_kinds
+@pytest.mark.parametrize("ending", ["stop", "kill"])
+async def test_time_goes_on_in_a_rolling_restart_but_not_after_a_crash(site, ending, partitions):
+    await site.admin.topics.create("t", partitions)
+    await site.admin.subscriptions.create("t", "s")
+    await site.send("t")
+    await site.set(SUBSCRIPTIONS)
+    await site.scan(after_hours=6)
+    await site.client.close()
+    for name in ("b1", "b2"):
+        await getattr(site, ending)(name)
+        joined = (await site.start_broker(name)).broker.parts.membership.me().incarnation
+
+        async def is_recorded(name=name, joined=joined) -> bool:
+            return joined.encode() in (await site.sessions[name].get(paths.UPTIME)).value
+
+        await eventually(is_recorded)
+    site.connect()
+    await site.scan(after_hours=6)
+    assert await site.admin.subscriptions.list("t") == (() if ending == "stop" else ("s",))
+
+
+@both_kinds
+@pytest.mark.parametrize(
+    ("source", "is_loaded"),
+    [("t", True), ("public/other/t", False), ("non-persistent://public/default/t", True)],
+)
+async def test_a_dead_letter_topic_stays_while_a_subscription_names_it(
+    site, source, is_loaded, partitions
+):
+    await site.admin.namespaces.create("public/other")
+    for name in ("dead", "spare"):
+        await site.admin.topics.create(name, partitions)
+        await site.admin.subscriptions.create(name, "audit")
+    policy = DeadLetterPolicy(max_deliveries=1, dead_letter_topic=f"{NAMESPACE}/dead")
+    consumer = await site.client.subscribe(
+        source, "s", consumer_type=ConsumerType.Shared, dead_letter_policy=policy
+    )
+    if not is_loaded:
+        await consumer.close()
+        await site.admin.topics.unload(source)
+    await site.set(CAUGHT_UP | SUBSCRIPTIONS)
+    await site.scan(after_hours=11)
+    assert {"dead", "spare"}.intersection(await site.topics()) == {"dead"}
+    assert await site.admin.subscriptions.list("dead") == ("audit",)
+
+    await consumer.close()
+    await site.admin.subscriptions.delete(source, "s", force=True)
+    for topic in site.loaded():
+        await topic.maintain()
+    await site.scan(after_hours=11)
+    assert "dead" not in await site.topics()
+
+
+async def test_a_share_group_keeps_its_position_and_its_topic(site):
+    await site.stop("b2")
+    async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
+        await raw.create("t")
+        member = ShareMember(raw.call, "member", "g")
+        assert not (await member.heartbeat("t")).error
+        await member.leave()
+        await site.admin.subscriptions.create("t", "forgotten")
+        for topic in site.loaded():
+            await site.brokers["b1"].broker.unload(topic)
+        await site.set(CAUGHT_UP | SUBSCRIPTIONS)
+        await site.scan(after_hours=11)
+        assert await site.admin.subscriptions.list("t") == ("g",)
+
+        assert not await delete_group(raw)
+    await site.scan()
+    await site.scan(after_hours=11)
+    assert "t" not in await site.topics()
+
+
+async def test_a_member_that_fetches_nothing_keeps_its_topic_for_a_period_after_it_leaves(site):
+    await site.stop("b2")
+    async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
+        for name in ("t", "spare"):
+            await raw.create(name)
+        _, member_id = await raw.join_alone("g")
+        await site.set(TOPICS)
+        await site.scan(after_hours=11)
+        assert {"t", "spare"}.intersection(await site.topics()) == {"t"}
+        assert not (await raw.call(groups.LeaveGroupRequest("g", member_id), 1)).error
+    await site.scan(after_hours=6)
+    assert "t" in await site.topics()
+    await site.scan(after_hours=6)
+    assert "t" not in await site.topics()
 
 
 async def test_nothing_expires_beside_an_older_broker(site, monkeypatch):

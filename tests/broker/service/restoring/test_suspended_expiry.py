@@ -97,7 +97,7 @@ async def test_a_queue_stays_and_a_restore_names_its_arguments(site, monkeypatch
 
 async def test_groups_and_mqtt_sessions_stay(site, monkeypatch):
     monkeypatch.setattr("broker.features.mqtt.clients.SUSPENDED_CHECK_S", 0.01)
-    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_S", 0)
+    monkeypatch.setattr("broker.features.groups.coordinator.EXPIRY_INTERVAL_MS", 0)
     admin = site.client.admin
     await admin.policies.set(SUSPEND)
     async with mqtt.connected(site.node.mqtt_address, "sensor", **mqtt.PERSISTENT) as sensor:

@@ -190,7 +190,8 @@ async def test_one_that_is_too_large_holds_back_its_key_only_until_the_limit_is_
         await eventually(lambda: bool(publisher.receipts))
         stored = publisher.receipts[0]
         source = await DeadLetterSource.open(node)
-        (await node.topic(DEAD)).policies = TopicPolicies(max_message_size_bytes=2_000)
+        dead = await node.topic(DEAD)
+        dead.follow(TopicPolicies(max_message_size_bytes=2_000), dead.log.managed.policy)
 
         await source.give(stored.ledger_id, stored.entry_id, 0b11111)
         await eventually(lambda: source.subscription.backlog_messages == 3)

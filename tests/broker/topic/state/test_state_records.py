@@ -287,6 +287,7 @@ RECORDS: dict[str, StateRecord] = {
     "committed_with_source": groups.OffsetsCommitted(
         "g", (Commit("t", 5, 300, "é", 7, 9, 6, Source.CLIENT_AFTER_PEER), Commit("u", 5, -1))
     ),
+    "expiry_begun": groups.ExpiryBegun(1_800_000_000_000),
     "offsets_mirrored": groups.OffsetsMirrored(8),
     "member_stored": groups.MemberStored(
         "g",

@@ -1,0 +1,150 @@
+"""Finds what uses a topic without being its client, so that it is not deleted as inactive.
+
+A subscription names its dead-letter topic, a share group keeps its position in a subscription, and
+a member of a consumer group may have paused. Only the other side knows of such a use.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from broker.api.internal_topics import GROUP_TOPICS, is_temporary_queue
+from broker.features.groups.views import SHARE
+from broker.service.administration.groups.local import topic_of_partition
+from broker.service.administration.routing import Routing
+from broker.service.broker import Broker
+from magnetar.errors import ConnectionFailed, MagnetarError, TopicNotFound
+from magnetar.topic import TopicName
+from metadata.activity import KEPT
+from metadata.share_groups import ShareGroupRepository
+from metadata.store import MetadataStore
+from metadata.topics import TopicRepository
+from serverlib.in_turns import in_turns
+
+FRESH_S: Final = 10.0
+"""How long a scan uses what it has found, before it looks again."""
+
+_log = logging.getLogger(__name__)
+
+
+class TopicUsers:
+    """Answers for whole topics. A method raises MagnetarError if it cannot tell."""
+
+    def __init__(self, *, broker: Broker, store: MetadataStore, routing: Routing) -> None:
+        self._broker = broker
+        self._routing = routing
+        self._clock = broker.clock
+        self._cached = broker.parts.cached_topics
+        self._share_groups = ShareGroupRepository(store)
+        self._found: dict[str, tuple[float, dict[str, str]]] = {}
+        """The time and the result of each search in this scan."""
+        self._sources: dict[str, str] = {}
+        """A topic that named each dead-letter topic, in the last search of all records."""
+        self._read_ms: dict[str, int] = {}
+        self._earlier_read_ms: dict[str, int] = {}
+
+    def begin_scan(self) -> None:
+        self._found.clear()
+        self._earlier_read_ms = self._read_ms
+        self._read_ms = {}
+
+    async def is_dead_letter_topic(self, name: TopicName) -> bool:
+        """Return whether a subscription of any topic names this one as its dead-letter topic."""
+        source = self._sources.get(name.full)
+        if source and name.full in (await self._cached.summary(source)).dead_letter_topics:
+            return True
+        self._sources = await self._search("records", self._named_in_records)
+        return name.full in self._sources or name.full in await self._search(
+            "memory", self._named_in_memory
+        )
+
+    async def is_share_group(self, name: TopicName, subscription: str) -> bool:
+        record = await self._share_groups.get(name.tenant, name.namespace, subscription)
+        return name.local in record.topics
+
+    async def last_read_ms(self, name: TopicName) -> int:
+        """Return when a scan last saw a share group or a group's member in the topic, or 0.
+
+        Return `KEPT` if it has one now, or if that is not known.
+        """
+        if earlier_ms := self._earlier_read_ms.get(name.full):
+            self._read_ms.setdefault(name.full, earlier_ms)
+        namespace = f"{name.tenant}/{name.namespace}"
+        try:
+            groups = await self._search(namespace, partial(self._read_by_groups, name))
+        except MagnetarError as error:
+            _log.info("checking whether %s has a consumer group was postponed: %s", name, error)
+            return KEPT
+        if name.local in groups:
+            self._read_ms[name.full] = self._clock.wall_ms()
+            return KEPT
+        return self._read_ms.get(name.full, 0)
+
+    async def _search(
+        self, key: str, search: Callable[[], Awaitable[dict[str, str]]]
+    ) -> dict[str, str]:
+        known = self._found.get(key)
+        if known is None or self._clock.monotonic_s() - known[0] > FRESH_S:
+            found = await search()
+            known = self._found[key] = self._clock.monotonic_s(), found
+        return known[1]
+
+    async def _named_in_records(self) -> dict[str, str]:
+        await self._cached.store.catch_up()
+        topics = TopicRepository(self._cached.store)
+        sources: dict[str, str] = {}
+        async for tenant, namespace in self._cached.namespaces():
+            async for source in in_turns(await topics.list(tenant, namespace)):
+                summary = await self._cached.summary(source)
+                sources |= dict.fromkeys(summary.dead_letter_topics, source)
+        return sources
+
+    async def _named_in_memory(self) -> dict[str, str]:
+        """Ask the owners of non-persistent topics, which have no record."""
+        reports, silent = await self._routing.at_every_broker(
+            lambda owner, _: owner.inspection.usage("", with_queues=False)
+        )
+        _require_all(silent.brokers)
+        sources: dict[str, str] = {}
+        async for usage in in_turns([row for report in reports for row in report.topics]):
+            source = TopicName.parse(usage.name)
+            if source.persistent or is_temporary_queue(source):
+                continue
+            with suppress(TopicNotFound):
+                stats = await self._routing.at_owner(
+                    source, lambda owner, full: owner.topics.stats(full)
+                )
+                for subscription in stats.subscriptions:
+                    if target := subscription.dead_letter_topic:
+                        sources[TopicName.parse(target).base.full] = source.full
+        return sources
+
+    async def _read_by_groups(self, beside: TopicName) -> dict[str, str]:
+        """Return a group for each topic of a namespace that has one, by the topic's local name."""
+        tenant = beside.tenant
+        namespace = beside.namespace
+        coordinators = (TopicName(True, tenant, namespace, local) for local in GROUP_TOPICS)
+        if not any([(await self._cached.summary(name.full)).exists for name in coordinators]):
+            return {}
+        reports, silent = await self._routing.at_every_broker(
+            lambda owner, _: owner.inspection.groups.coordinated(f"{tenant}/{namespace}/")
+        )
+        _require_all(silent.brokers)
+        if problem := next((report.problem for report in reports if report.problem), ""):
+            raise ConnectionFailed(f"a broker cannot list its consumer groups yet: {problem}")
+        groups: dict[str, str] = {}
+        for coordinator in (found for report in reports for found in report.coordinators):
+            for row in coordinator.groups:
+                if row.members or row.type == SHARE:
+                    for topic in row.topics:
+                        groups[topic_of_partition(topic)] = row.name
+        return groups
+
+
+def _require_all(silent: tuple[str, ...]) -> None:
+    if silent:
+        raise ConnectionFailed(f"the brokers {', '.join(silent)} did not respond")

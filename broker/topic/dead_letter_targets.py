@@ -1,0 +1,91 @@
+"""Lists in a topic's record the dead-letter topics that its subscriptions name.
+
+Those topics must not be deleted as inactive, whether or not this one is loaded.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from ledger.managed_log import ManagedLog
+from magnetar.errors import LedgerFenced
+from magnetar.topic import TopicName
+
+if TYPE_CHECKING:
+    from broker.topic.topic import Topic
+
+MAX_STORED_BYTES: Final = 128 << 10
+"""The limit on the names in one record. Names that clients have chosen come first."""
+
+_log = logging.getLogger(__name__)
+
+
+class DeadLetterTargets:
+    """Writes the list after each change, in at most one task."""
+
+    __slots__ = ("_has_warned", "_task", "_topic")
+
+    def __init__(self, topic: Topic) -> None:
+        self._topic = topic
+        self._task: asyncio.Task[None] | None = None
+        self._has_warned = False
+
+    def store_soon(self) -> None:
+        """Start to write the list, if it has changed."""
+        if self._task is None and not self._topic.closing:
+            self._task = asyncio.create_task(self._run(), name="dead-letter targets")
+
+    async def store(self) -> None:
+        """Write the list until it is current. Raises LedgerFenced."""
+        log = self._topic.log.managed
+        while isinstance(log, ManagedLog) and self._named() != log.record.dead_letter_topics:
+            await log.update_record(
+                lambda record: replace(record, dead_letter_topics=self._named())
+            )
+
+    def close(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self) -> None:
+        try:
+            with suppress(LedgerFenced):  # the topic closes, and its next owner writes the list
+                await self.store()
+        finally:
+            self._task = None
+
+    def _named(self) -> tuple[str, ...]:
+        topic = self._topic
+        targets = {
+            (not subscription.options.dead_letter_topic, subscription.dead_letter_target)
+            for subscription in topic.state.subscriptions.values()
+            if not subscription.is_queue
+            and (
+                subscription.options.dead_letter_topic
+                or subscription.max_deliveries
+                or topic.policies.dead_letter_expired
+            )
+        }
+        names: set[str] = set()
+        size_bytes = 0
+        for _, target in sorted(targets):
+            size_bytes += len(target.encode())
+            if size_bytes > MAX_STORED_BYTES:
+                self._warn(len(targets))
+                break
+            names.add(TopicName.parse(target).base.full)
+        return tuple(sorted(names))
+
+    def _warn(self, count: int) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            _log.warning(
+                "%s: its subscriptions name %d dead-letter topics, which are too many to record;"
+                " turn delete_inactive_topics and subscription_expiry_ms off for those topics",
+                self._topic.name,
+                count,
+            )
