@@ -187,7 +187,19 @@ async def test_offsets_expire_in_a_topic_that_a_running_group_has_left(alone):
     await eventually(is_released)
 
 
-async def test_the_period_of_those_offsets_begins_with_the_upgrade(alone, monkeypatch):
+async def test_any_commit_keeps_all_offsets_of_a_group_without_members(alone):
+    async with kafka.connected(alone.brokers["b1"].kafka_address) as raw:
+        for topic in ("t", "left"):
+            await raw.create(topic)
+            assert not await raw.commit("g", topic, 0)
+        assert await offsets_after(alone, raw, hours=6 * DAY_HOURS) == [0, 0]
+        assert not await raw.commit("g", "t", 0)
+
+        assert await offsets_after(alone, raw, hours=6 * DAY_HOURS) == [0, 0]
+        assert await offsets_after(alone, raw, hours=2 * DAY_HOURS) == [-1, -1]
+
+
+async def test_the_period_of_a_running_groups_offsets_begins_with_the_upgrade(alone, monkeypatch):
     async with kafka.connected(alone.brokers["b1"].kafka_address) as raw:
         with monkeypatch.context() as patch:
             patch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 14)
