@@ -23,6 +23,7 @@ from broker.service.administration.routing import Routing
 from broker.service.administration.topic_users import TopicUsers
 from broker.service.broker import Broker
 from broker.topic.inactivity import WHOLE_TOPIC, last_uses
+from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError, NotFound, ResourceInUse
 from magnetar.topic import TopicName
 from metadata.activity import KEPT
@@ -86,6 +87,9 @@ class ExpiryScanner:
 
     async def _with_policy(self) -> AsyncIterator[TopicName]:
         """Yield the topics that may have one of the policies, without listing any others."""
+        async for topic in in_turns(self._broker.registry.all()):
+            if topic.memory is not None and topic.policies.expires_subscriptions:
+                yield TopicName.parse(topic.name)
         await self._cached.store.catch_up()
         async for tenant, namespace in self._cached.namespaces():
             try:
@@ -110,6 +114,9 @@ class ExpiryScanner:
         return chosen is not None and chosen.broker_id == broker.settings.broker_id
 
     async def _check(self, name: TopicName) -> None:
+        if not name.persistent:
+            await self._check_non_persistent(name)
+            return
         if not _is_on(await self._policies(name)):
             return
         try:
@@ -207,7 +214,18 @@ class ExpiryScanner:
             await broker.unload(topic)
             await self._delete_plain(name)
             return
-        for key in due:
+        await self._expire_subscriptions(topic, due, rules)
+
+    async def _check_non_persistent(self, name: TopicName) -> None:
+        """Such a topic is never unloaded, so it has seen each change of its policies."""
+        if (topic := self._broker.registry.get(name.full)) is not None:
+            rules = _Rules(topic.policies, subscriptions_since_ms=0, topic_since_ms=0)
+            names = [subscription.name for subscription in topic.durable_subscriptions()]
+            await self._expire_subscriptions(topic, names, rules)
+
+    async def _expire_subscriptions(self, topic: Topic, keys: list[str], rules: _Rules) -> None:
+        """Delete those of these subscriptions that are due."""
+        for key in keys:
             topic.refuse_if_closing()
             subscription = topic.state.subscriptions.get(key)
             if subscription is None or subscription.deleted:
@@ -216,7 +234,7 @@ class ExpiryScanner:
             if self._is_due(key, used_ms, rules._replace(policies=topic.policies)):
                 backlog = subscription.backlog_messages
                 await topic.delete_subscription(key)
-                _log_expired(name, key, backlog, rules.policies)
+                _log_expired(TopicName.parse(topic.name), key, backlog, rules.policies)
 
     async def _delete_plain(self, name: TopicName) -> bool:
         record, version = await self._topics.get(name.full)

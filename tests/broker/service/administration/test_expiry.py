@@ -163,6 +163,25 @@ async def test_a_subscription_expires_unless_a_partition_has_a_consumer(site, pa
     assert (await site.admin.subscriptions.stats("t", "partly")).backlog_messages == 2
 
 
+async def test_a_subscription_of_a_non_persistent_topic_expires(site):
+    topic = f"non-persistent://{NAMESPACE}/t"
+
+    async def subscriptions(*, after_hours: int) -> set[str]:
+        await site.scan(after_hours=after_hours)
+        return {found.name for found in (await site.admin.topics.stats(topic)).subscriptions}
+
+    await site.client.subscribe(topic, "connected")
+    for name in ("gone", "recent"):
+        await (await site.client.subscribe(topic, name)).close()
+    await site.send(topic)
+    assert await subscriptions(after_hours=100) == {"connected", "gone", "recent"}
+    await site.set(TOPICS | SUBSCRIPTIONS | {"expiry_suspended": True})
+    assert await subscriptions(after_hours=6) == {"connected", "gone", "recent"}
+    await (await site.client.subscribe(topic, "recent")).close()
+    assert await subscriptions(after_hours=6) == {"connected", "recent"}
+    assert await subscriptions(after_hours=11) == {"connected"}
+
+
 @pytest.mark.parametrize("is_prepared", [False, True])
 async def test_a_consumer_cancels_an_expiry_that_has_begun(site, monkeypatch, is_prepared):
     await site.admin.topics.create("t", 3)
