@@ -62,7 +62,7 @@ class NamespaceRecord:
     description: str = ""
     tags: tuple[str, ...] = ()
     properties: tuple[tuple[str, str], ...] = ()
-    turned_on_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    period_starts_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
     """As in `PoliciesRecord`."""
 
 
@@ -72,8 +72,8 @@ class PoliciesRecord:
 
     policies: Mapping[str, Any] = field(default_factory=dict, hash=False)
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
-    turned_on_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
-    """When each policy that deletes unused things was last turned on at this level."""
+    period_starts_ms: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """For each policy that deletes unused things, the earliest start of its period."""
 
 
 def encode_tenant(record: TenantRecord) -> bytes:
@@ -131,7 +131,7 @@ def encode_namespace(record: NamespaceRecord) -> bytes:
             **({"description": record.description} if record.description else {}),
             **({"tags": [*record.tags]} if record.tags else {}),
             **({"properties": dict(record.properties)} if record.properties else {}),
-            **_turned_on_field(record),
+            **_period_starts_field(record),
         },
         record.unknown_fields,
     )
@@ -152,7 +152,7 @@ def decode_namespace(value: bytes) -> NamespaceRecord:
         policies=reader.mapping("policies"),
         grants=tuple(map(_grant, reader.items("grants"))),
         properties=reader.properties(),
-        turned_on_ms=_turned_on_ms(reader),
+        period_starts_ms=_period_starts_ms(reader),
         unknown_fields=reader.rest(),
         created_ms=created_ms,
         acls=acls,
@@ -196,7 +196,7 @@ def _grant(fields: Any) -> Grant:
 
 
 def encode_policies(record: PoliciesRecord) -> bytes:
-    fields: dict[str, Json] = {"policies": dict(record.policies), **_turned_on_field(record)}
+    fields: dict[str, Json] = {"policies": dict(record.policies), **_period_starts_field(record)}
     return encode_record(fields, record.unknown_fields)
 
 
@@ -208,19 +208,19 @@ def decode_policies(value: bytes) -> PoliciesRecord:
     reader = RecordReader("policies", value)
     return PoliciesRecord(
         policies=reader.mapping("policies"),
-        turned_on_ms=_turned_on_ms(reader),
+        period_starts_ms=_period_starts_ms(reader),
         unknown_fields=reader.rest(),
     )
 
 
-def _turned_on_field(record: NamespaceRecord | PoliciesRecord) -> dict[str, Json]:
-    return {"turned_on_ms": {**record.turned_on_ms}} if record.turned_on_ms else {}
+def _period_starts_field(record: NamespaceRecord | PoliciesRecord) -> dict[str, Json]:
+    return {"period_starts_ms": {**record.period_starts_ms}} if record.period_starts_ms else {}
 
 
-def _turned_on_ms(reader: RecordReader) -> dict[str, int]:
-    times_ms = reader.mapping("turned_on_ms")
+def _period_starts_ms(reader: RecordReader) -> dict[str, int]:
+    times_ms = reader.mapping("period_starts_ms")
     if any(type(time_ms) is not int for time_ms in times_ms.values()):
-        raise reader.malformed("turned_on_ms")
+        raise reader.malformed("period_starts_ms")
     return times_ms
 
 

@@ -1,4 +1,4 @@
-"""Notes when a change of policies starts the period after which unused things are deleted.
+"""Notes when the period starts after which unused topics and subscriptions are deleted.
 
 The time is stored with the policies, so that it also holds for topics that are not loaded.
 """
@@ -8,7 +8,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any, Final, TypeVar
 
-from metadata.tenants import NamespaceRecord, PoliciesRecord
+from magnetar.errors import NotFound
+from metadata.tenants import NamespaceRecord, PoliciesRecord, PolicyRepository
 from tenants.policies import EXPIRY_SUSPENDED
 
 SUBSCRIPTION_EXPIRY: Final = "subscription_expiry_ms"
@@ -24,9 +25,23 @@ def with_policies(
     before = {**inherited, **record.policies}
     after = {**inherited, **policies}
     resumes = before.get(EXPIRY_SUSPENDED) and not after.get(EXPIRY_SUSPENDED)
-    turned_on_ms = {
+    period_starts_ms = {
         name: now_ms
         for name in (SUBSCRIPTION_EXPIRY, TOPIC_EXPIRY)
         if resumes or (after.get(name) and not before.get(name))
     }
-    return replace(record, policies=policies, turned_on_ms={**record.turned_on_ms, **turned_on_ms})
+    return replace(
+        record, policies=policies, period_starts_ms={**record.period_starts_ms, **period_starts_ms}
+    )
+
+
+async def restart_period(policies: PolicyRepository, topic: str, policy: str, time_ms: int) -> None:
+    """Let a policy's period start no earlier than this, for one topic. Raises MetadataError."""
+    version: int | None
+    try:
+        record, version = await policies.get_topic(topic)
+    except NotFound:
+        record = PoliciesRecord()
+        version = None
+    starts_ms = {**record.period_starts_ms, policy: time_ms}
+    await policies.put_topic(topic, replace(record, period_starts_ms=starts_ms), version)

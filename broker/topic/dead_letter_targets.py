@@ -34,6 +34,11 @@ class DeadLetterTargets:
         self._task: asyncio.Task[None] | None = None
         self._has_warned = False
 
+    def loaded(self) -> None:
+        """Complete the list, which an owner of an earlier release has not written."""
+        if self._named() != self._topic.log.managed.record.dead_letter_topics:
+            self.store_soon()
+
     def store_soon(self) -> None:
         """Start to write the list, if it has changed."""
         if self._task is None and not self._topic.closing:

@@ -33,9 +33,14 @@ _WITHOUT_DEADLINES: Final = (
 )
 
 
-@lru_cache(1_024)
 def rules_digest(policies: TopicPolicies, level: int, settings: tuple[int, ...]) -> str:
     """Return a digest of what a deadline depends on, which is the same in every process."""
+    return _digest(policies, (policies.set_for_topic, policies.set_anywhere), level, settings)
+
+
+@lru_cache(1_024)
+def _digest(policies: TopicPolicies, _levels: object, level: int, settings: tuple[int, ...]) -> str:
+    """`_levels` is part of the cache's key, because equal policies may be set at other levels."""
     values = [
         f"{policy.name}={getattr(policies, policy.name)},{policy.name in policies.set_for_topic}"
         for policy in SETTINGS

@@ -214,6 +214,7 @@ class Topic:
         if self.log.managed.record.offload_below:
             self.offloader.maintain()
         self.expiry_timer.check_soon()
+        self.dead_letter_targets.loaded()
         self._is_loaded = True
         self.state.snapshots.start()
         if self._has_new_tenant_limits:

@@ -425,7 +425,7 @@ CATALOG = (
         (
             Change(
                 "broker/service/administration/expiry.py",
-                "max(running_ms, await self._cached.turned_on_ms(name, SUBSCRIPTION_EXPIRY)),",
+                "max(running_ms, await self._cached.period_start_ms(name, SUBSCRIPTION_EXPIRY)),",
                 "running_ms,",
             ),
         ),

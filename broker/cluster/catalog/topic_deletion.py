@@ -136,7 +136,7 @@ class TopicDeletion:
             record, version = await self._topics.get(name)
             if not record.deleting:
                 return
-            _log.info("resuming the deletion of %s", name)
+            _log.info("completing the deletion of %s", name)
             # Claim this exact version, never a topic that was recreated meanwhile.
             epoch = record.owner.epoch + 1 if record.owner is not None else 1
             record = replace(record, owner=Owner(me.broker_id, me.incarnation, epoch))

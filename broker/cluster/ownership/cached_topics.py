@@ -30,6 +30,8 @@ class TopicSummary(NamedTuple):
     owner: Owner | None = None
     has_schedule: bool = False
     dead_letter_topics: tuple[str, ...] = ()
+    may_name_more: bool = False
+    """Whether it has subscriptions, and a release that lists no dead-letter topics unloaded it."""
 
 
 class CachedTopics:
@@ -65,16 +67,16 @@ class CachedTopics:
             return set()
         return set(record.policies)
 
-    async def turned_on_ms(self, name: TopicName, policy: str) -> int:
-        """Return when a policy that deletes unused things was last turned on at any level, or 0."""
+    async def period_start_ms(self, name: TopicName, policy: str) -> int:
+        """Return the earliest time from which a policy counts a topic as unused, or 0."""
         times_ms = [0]
         with suppress(NotFound):
-            times_ms.append((await self._policies.get_cluster())[0].turned_on_ms.get(policy, 0))
+            times_ms.append((await self._policies.get_cluster())[0].period_starts_ms.get(policy, 0))
         namespace, _ = await NamespaceRepository(self.store).get(name.tenant, name.namespace)
-        times_ms.append(namespace.turned_on_ms.get(policy, 0))
+        times_ms.append(namespace.period_starts_ms.get(policy, 0))
         with suppress(NotFound):
             own, _ = await self._policies.get_topic(name.base.full)
-            times_ms.append(own.turned_on_ms.get(policy, 0))
+            times_ms.append(own.period_starts_ms.get(policy, 0))
         return max(times_ms)
 
     async def inherited_policies(self, tenant: str, namespace: str) -> TopicPolicies:
@@ -96,10 +98,12 @@ def _summary(value: bytes) -> TopicSummary:
         return TopicSummary(not record.deleting, record.partitions, record.created_ms)
     if record.deleting:
         return TopicSummary()
+    unloaded = record.unloaded
     return TopicSummary(
         exists=True,
         created_ms=record.created_ms,
         owner=record.owner,
         has_schedule=record.has_schedule,
         dead_letter_topics=record.dead_letter_topics,
+        may_name_more=bool(unloaded and unloaded.subscriptions and unloaded.deadline is None),
     )

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -71,6 +72,8 @@ EXPIRY_INTERVAL_MS: Final = 600_000
 
 AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
+_log = logging.getLogger(__name__)
+
 
 def topic_of(group: str) -> str:
     """Return the name of the internal topic that stores a group."""
@@ -96,6 +99,9 @@ class CoordinatorHost(Protocol):
 
     log: TopicLog
     policies: TopicPolicies
+
+    @property
+    def name(self) -> str: ...
 
     def refuse_if_closing(self) -> None: ...
 
@@ -619,13 +625,27 @@ class Coordinator:
         before_ms = now_ms - retention_ms
         for name, due_ms in [*self.deadlines()]:
             if due_ms <= now_ms and not self.pending_partitions(name):
+                self._log_expiry(name, self._store.commits.get(name, ()), "it had no member")
                 self._delete(name, as_of_ms=before_ms)
         begun_ms = self._store.expiry_begun_ms
         if begun_ms and max(begun_ms, self._host.log.gaps.restored_ms) <= before_ms:
             for name, group in self._groups.items():
                 expired = {*expired_offsets(self._store, group.describe(), before_ms)}
                 if expired and (unused := sorted(expired - self.pending_partitions(name))):
+                    self._log_expiry(name, unused, "no member subscribed to their topics")
                     self._write(self._deletions(name, unused, as_of_ms=before_ms))
+
+    def _log_expiry(self, name: str, partitions: Collection[str], reason: str) -> None:
+        if partitions:
+            _log.warning(
+                "%s: %d offset(s) of consumer group %r have expired, such as that in %s: %s"
+                " (setting groups.retention_ms)",
+                self._host.name,
+                len(partitions),
+                name,
+                min(partitions),
+                reason,
+            )
 
     def deadlines(self) -> Iterator[tuple[str, int]]:
         """Yield each group without members, and the time at which it expires."""

@@ -10,7 +10,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from broker.access.context import acting_as
 from broker.access.rules import PROTECTED_POLICIES
@@ -31,10 +31,14 @@ from metadata.levels import INACTIVITY
 from metadata.operations import OperationKind, Targets
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
+from metadata.tenants import PolicyRepository
 from metadata.topics import TopicRecord, TopicRepository
 from serverlib.in_turns import in_turns
-from tenants.expiry_periods import SUBSCRIPTION_EXPIRY, TOPIC_EXPIRY
+from tenants.expiry_periods import SUBSCRIPTION_EXPIRY, TOPIC_EXPIRY, restart_period
 from tenants.policies import TopicPolicies
+
+AHEAD_SHARE: Final = 10
+MAX_AHEAD_MS: Final = 24 * 3_600_000
 
 _log = logging.getLogger(__name__)
 
@@ -67,6 +71,7 @@ class ExpiryScanner:
         self._clock = broker.clock
         self._limits = broker.settings.limits
         self._topics = TopicRepository(store)
+        self._own_policies = PolicyRepository(store)
         self._partitioned = PartitionedTopicRepository(store)
         self._cached = broker.parts.cached_topics
         self._cached_topics = TopicRepository(self._cached.store)
@@ -134,8 +139,8 @@ class ExpiryScanner:
         policies = await self._policies(name)  # first, so that the times are no older
         return _Rules(
             policies,
-            max(running_ms, await self._cached.turned_on_ms(name, SUBSCRIPTION_EXPIRY)),
-            max(running_ms, await self._cached.turned_on_ms(name, TOPIC_EXPIRY)),
+            max(running_ms, await self._cached.period_start_ms(name, SUBSCRIPTION_EXPIRY)),
+            max(running_ms, await self._cached.period_start_ms(name, TOPIC_EXPIRY)),
         )
 
     def _is_due(self, key: str, used_ms: int, rules: _Rules) -> bool:
@@ -151,18 +156,44 @@ class ExpiryScanner:
 
     async def _due(self, name: TopicName, uses: Targets, rules: _Rules) -> list[str]:
         """Return the keys that are unused for long enough, and that `TopicUsers` does not keep."""
+        counting = [key for key, used_ms in uses.items() if used_ms != KEPT]
+        if not counting:
+            return []
         due = [
             key
-            for key, used_ms in uses.items()
-            if key != WHOLE_TOPIC
-            and self._is_due(key, used_ms, rules)
-            and not await self._users.is_share_group(name, key)
+            for key in counting
+            if self._is_due(key, uses[key], rules)
+            and (key == WHOLE_TOPIC or not await self._users.is_share_group(name, key))
         ]
-        if (used_ms := uses.get(WHOLE_TOPIC, KEPT)) != KEPT:
-            read_ms = await self._users.last_read_ms(name)
-            if self._is_due(WHOLE_TOPIC, max(used_ms, read_ms), rules):
-                due.append(WHOLE_TOPIC)
-        return [] if not due or await self._users.is_dead_letter_topic(name) else due
+        if await self._users.is_dead_letter_topic(name, must_be_sure=bool(due)):
+            await self._note_use(name, rules, subscriptions=True)
+            return []
+        if (
+            WHOLE_TOPIC in counting
+            and (has_group := await self._users.has_group(name)) is not False
+        ):
+            if has_group:
+                await self._note_use(name, rules, subscriptions=False)
+            return [key for key in due if key != WHOLE_TOPIC]
+        return due
+
+    async def _note_use(self, name: TopicName, rules: _Rules, *, subscriptions: bool) -> None:
+        """Restart the topic's period, and perhaps that of its subscriptions.
+
+        The stored time is a little ahead, so that it need not be written in every scan.
+        """
+        now_ms = self._clock.wall_ms()
+        policies = rules.policies
+        if policies.expires_topic and rules.topic_since_ms <= now_ms:
+            start_ms = now_ms + min(policies.inactive_topic_ms // AHEAD_SHARE, MAX_AHEAD_MS)
+            await restart_period(self._own_policies, name.full, TOPIC_EXPIRY, start_ms)
+        if (
+            subscriptions
+            and policies.expires_subscriptions
+            and rules.subscriptions_since_ms <= now_ms
+        ):
+            start_ms = now_ms + min(policies.subscription_expiry_ms // AHEAD_SHARE, MAX_AHEAD_MS)
+            await restart_period(self._own_policies, name.full, SUBSCRIPTION_EXPIRY, start_ms)
 
     async def _policies(self, name: TopicName) -> TopicPolicies:
         """Return the policies. A topic that only a superuser may delete never becomes inactive."""

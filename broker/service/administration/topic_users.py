@@ -7,6 +7,7 @@ a member of a consumer group may have paused. Only the other side knows of such 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -17,16 +18,18 @@ from broker.features.groups.views import SHARE
 from broker.service.administration.groups.local import topic_of_partition
 from broker.service.administration.routing import Routing
 from broker.service.broker import Broker
-from magnetar.errors import ConnectionFailed, MagnetarError, TopicNotFound
+from magnetar.errors import ConnectionFailed, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
-from metadata.activity import KEPT
 from metadata.share_groups import ShareGroupRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRepository
 from serverlib.in_turns import in_turns
 
 FRESH_S: Final = 10.0
-"""How long a scan uses what it has found, before it looks again."""
+"""How old a search may be when something is deleted. Otherwise, one serves a whole scan."""
+MEMORY_FRESH_S: Final = 60.0
+"""The same for non-persistent topics, whose search asks every broker."""
+_UNKNOWN: Final = ""
 
 _log = logging.getLogger(__name__)
 
@@ -41,54 +44,43 @@ class TopicUsers:
         self._cached = broker.parts.cached_topics
         self._share_groups = ShareGroupRepository(store)
         self._found: dict[str, tuple[float, dict[str, str]]] = {}
-        """The time and the result of each search in this scan."""
-        self._sources: dict[str, str] = {}
-        """A topic that named each dead-letter topic, in the last search of all records."""
-        self._read_ms: dict[str, int] = {}
-        self._earlier_read_ms: dict[str, int] = {}
+        """The time of each search in this scan, and a user of each topic that it has found."""
 
     def begin_scan(self) -> None:
         self._found.clear()
-        self._earlier_read_ms = self._read_ms
-        self._read_ms = {}
 
-    async def is_dead_letter_topic(self, name: TopicName) -> bool:
+    async def is_dead_letter_topic(self, name: TopicName, *, must_be_sure: bool) -> bool:
         """Return whether a subscription of any topic names this one as its dead-letter topic."""
-        source = self._sources.get(name.full)
-        if source and name.full in (await self._cached.summary(source)).dead_letter_topics:
+        if name.full in await self._search("records", self._named_in_records, math.inf):
             return True
-        self._sources = await self._search("records", self._named_in_records)
-        return name.full in self._sources or name.full in await self._search(
-            "memory", self._named_in_memory
-        )
+        if not must_be_sure:
+            return False
+        sources = await self._search("records", self._named_in_records, FRESH_S)
+        if name.full in sources:
+            return True
+        if _UNKNOWN in sources:
+            raise ResourceInUse(f"{sources[_UNKNOWN]} has not been loaded since the upgrade")
+        return name.full in await self._search("memory", self._named_in_memory, MEMORY_FRESH_S)
 
     async def is_share_group(self, name: TopicName, subscription: str) -> bool:
         record = await self._share_groups.get(name.tenant, name.namespace, subscription)
         return name.local in record.topics
 
-    async def last_read_ms(self, name: TopicName) -> int:
-        """Return when a scan last saw a share group or a group's member in the topic, or 0.
-
-        Return `KEPT` if it has one now, or if that is not known.
-        """
-        if earlier_ms := self._earlier_read_ms.get(name.full):
-            self._read_ms.setdefault(name.full, earlier_ms)
+    async def has_group(self, name: TopicName) -> bool | None:
+        """Return whether a share group or a group's member reads the topic, or None if unknown."""
         namespace = f"{name.tenant}/{name.namespace}"
         try:
-            groups = await self._search(namespace, partial(self._read_by_groups, name))
+            groups = await self._search(namespace, partial(self._read_by_groups, name), FRESH_S)
         except MagnetarError as error:
             _log.info("checking whether %s has a consumer group was postponed: %s", name, error)
-            return KEPT
-        if name.local in groups:
-            self._read_ms[name.full] = self._clock.wall_ms()
-            return KEPT
-        return self._read_ms.get(name.full, 0)
+            return None
+        return name.local in groups
 
     async def _search(
-        self, key: str, search: Callable[[], Awaitable[dict[str, str]]]
+        self, key: str, search: Callable[[], Awaitable[dict[str, str]]], max_age_s: float
     ) -> dict[str, str]:
         known = self._found.get(key)
-        if known is None or self._clock.monotonic_s() - known[0] > FRESH_S:
+        if known is None or self._clock.monotonic_s() - known[0] > max_age_s:
             found = await search()
             known = self._found[key] = self._clock.monotonic_s(), found
         return known[1]
@@ -101,6 +93,8 @@ class TopicUsers:
             async for source in in_turns(await topics.list(tenant, namespace)):
                 summary = await self._cached.summary(source)
                 sources |= dict.fromkeys(summary.dead_letter_topics, source)
+                if summary.may_name_more:
+                    sources[_UNKNOWN] = source
         return sources
 
     async def _named_in_memory(self) -> dict[str, str]:

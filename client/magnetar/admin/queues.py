@@ -181,7 +181,7 @@ class Queues:
     async def set_policy(
         self, policy: QueuePolicy, *, dry_run: bool = False, namespace: str = NAMESPACE
     ) -> None:
-        """Create or replace a policy. It applies to existing queues and their messages at once.
+        """Create or replace a policy. It applies to existing queues at once.
 
         Args:
             policy: The policy.

@@ -260,7 +260,7 @@ def set_policy(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Create or replace a policy. It applies to existing queues and their messages at once.
+    """Create or replace a policy. It applies to existing queues at once.
 
     \b
     magnetar admin queues set-policy retry '^jobs' dead-letter-exchange=failed

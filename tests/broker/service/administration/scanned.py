@@ -39,7 +39,7 @@ class Site(InProcessCluster):
             await node.broker.topic_scanner.expire()
 
     async def topics(self) -> list[str]:
-        names = await TopicRepository(self.sessions["b1"]).list("public", "default")
+        names = await TopicRepository(self.sessions[min(self.brokers)]).list("public", "default")
         return sorted({name.rpartition("/")[2].partition("-partition-")[0] for name in names})
 
     async def send(self, topic: str, **options) -> None:

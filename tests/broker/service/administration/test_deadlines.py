@@ -10,8 +10,10 @@ from broker.features.mqtt.feature import Mqtt
 from broker.features.queues.feature import Queues
 from broker.protocols.kafka.messages import records
 from broker.settings import ExchangeLimits
+from broker.topic.deadlines import rules_digest
 from metadata.topics import TopicRepository
 from metadata.unloaded_state import NEVER
+from tenants.policies import TopicPolicies
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.administration.scanned import HOUR_MS, NAMESPACE, site
@@ -212,3 +214,11 @@ async def test_the_period_of_a_running_groups_offsets_begins_with_the_upgrade(al
         assert await offsets_after(alone, raw, hours=1) == [0, 0]
         assert await offsets_after(alone, raw, hours=7 * DAY_HOURS - 1) == [0, 0]
         assert await offsets_after(alone, raw, hours=2) == [0, -1]
+
+
+def test_the_rules_of_a_deadline_include_the_level_at_which_a_policy_is_set():
+    inherited = TopicPolicies().overlay({"message_ttl_ms": HOUR_MS})
+    own = TopicPolicies().overlay({"message_ttl_ms": HOUR_MS}, frozenset({"message_ttl_ms"}))
+    assert rules_digest(inherited, 15, ()) != rules_digest(
+        own, 15, ()
+    )  # dead letters obey only `own`

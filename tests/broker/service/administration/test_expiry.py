@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -13,6 +14,7 @@ from broker.service.administration.routed import RoutedTopics
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
 from metadata import paths
+from metadata.topics import TopicRepository
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.kafka.sharing import delete_group
 from tests.broker.protocols.mqtt import raw as mqtt
@@ -322,8 +324,31 @@ async def test_a_dead_letter_topic_stays_while_a_subscription_names_it(
     await site.admin.subscriptions.delete(source, "s", force=True)
     for topic in site.loaded():
         await topic.maintain()
-    await site.scan(after_hours=11)
+    await site.scan(after_hours=6)
+    assert await site.admin.subscriptions.list("dead") == ("audit",)
+    await site.scan(after_hours=6)
     assert "dead" not in await site.topics()
+
+
+async def test_nothing_expires_until_the_topics_of_the_last_release_were_loaded(site):
+    await site.admin.topics.create("dead")
+    await site.admin.subscriptions.create("dead", "audit")
+    policy = DeadLetterPolicy(max_deliveries=1, dead_letter_topic="dead")
+    options = {"consumer_type": ConsumerType.Shared, "dead_letter_policy": policy}
+    await (await site.client.subscribe("t", "s", **options)).close()
+    await site.admin.topics.unload("t")
+    topics = TopicRepository(site.sessions["b1"])
+    record, version = await topics.get("persistent://public/default/t")
+    unloaded = replace(record.unloaded, deadline=None)
+    await topics.update(replace(record, dead_letter_topics=(), unloaded=unloaded), version)
+    await site.admin.policies.set(SUBSCRIPTIONS, topic="dead")
+    await site.set({})
+
+    await site.scan(after_hours=11)
+    for node in site.brokers.values():
+        await node.broker.topic_scanner.scan()
+    await site.scan()
+    assert await site.admin.subscriptions.list("dead") == ("audit",)
 
 
 async def test_a_share_group_keeps_its_position_and_its_topic(site):
@@ -356,6 +381,11 @@ async def test_a_member_that_fetches_nothing_keeps_its_topic_for_a_period_after_
         await site.scan(after_hours=11)
         assert {"t", "spare"}.intersection(await site.topics()) == {"t"}
         assert not (await raw.call(groups.LeaveGroupRequest("g", member_id), 1)).error
+    await site.start_broker("b2")
+    await site.scan()
+    await site.client.close()
+    await site.stop("b1")  # the time must not be known only to this one
+    site.connect()
     await site.scan(after_hours=6)
     assert "t" in await site.topics()
     await site.scan(after_hours=6)
