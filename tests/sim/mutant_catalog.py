@@ -1166,6 +1166,22 @@ CATALOG: tuple[Mutant, ...] = (
         workload="sites",
     ),
     _mutant(
+        "large_frame_sent_whole",
+        "G16: a frame that takes longer than the timeout is not sent in parts",
+        ("broker/topic/replication/paced_link.py", "or not self._accepts_parts:", "or True:"),
+        workload="sites",
+    ),
+    _mutant(
+        "receipt_confirms_frame",
+        "G16: the receipt of a part counts as the confirmation that a frame is stored",
+        (
+            "broker/topic/replication/paced_link.py",
+            "            self.share.received()\n",
+            '            self.share.received()\n            return b""\n',
+        ),
+        workload="sites",
+    ),
+    _mutant(
         "resize_old_layout_accepted",
         "Z1: a partition stores batches that were routed by an earlier layout",
         ("broker/topic/publishing/publishing.py", "if session.outdated:", "if False:"),

@@ -31,6 +31,19 @@ class LinkTimes:
     stall_death_s: float = 1.5
 
 
+@dataclass(slots=True)
+class Bandwidth:
+    """A rate that several links share. Frames cross one after another, and none is dropped."""
+
+    rate_bytes: float
+    free_s: float = 0.0
+
+    def cross(self, size_bytes: int, now_s: float) -> float:
+        """Return the time at which the last byte of a frame has left."""
+        self.free_s = max(self.free_s, now_s) + size_bytes / self.rate_bytes
+        return self.free_s
+
+
 class Pipe:
     """One direction of a link, with its frames in flight."""
 
@@ -150,6 +163,8 @@ class Fabric:
         self._blocked: dict[tuple[str, str], int] = {}
         self._stalled: list[Pipe] = []
         self._link_delay_s: dict[tuple[str, str], float] = {}
+        self.bandwidths: dict[tuple[str, str], Bandwidth] = {}
+        """The limits from one host to another."""
         self.frames_delivered = 0
         self.strikes: dict[str, Callable[[], None]] = {}
         """For each host, a fault to inject right after it has responded to a fence."""
@@ -238,7 +253,11 @@ class Fabric:
         return delay_s + self._link_delay_s.get((source, target), 0.0)
 
     def send(self, pipe: Pipe, frame: Any) -> None:
-        due_s = self.loop.time() + self.delay_s(pipe.source.host.name, pipe.target.host.name)
+        hosts = pipe.source.host.name, pipe.target.host.name
+        sent_s = self.loop.time()
+        if self.bandwidths and frame is not None and hosts in self.bandwidths:
+            sent_s = self.bandwidths[hosts].cross(len(frame), sent_s)
+        due_s = sent_s + self.delay_s(*hosts)
         if due_s < pipe.last_due_s:
             due_s = pipe.last_due_s
         pipe.last_due_s = due_s

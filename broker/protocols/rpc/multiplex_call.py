@@ -22,7 +22,7 @@ from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
-from magnetar.wire.multiplex import Multiplexer, Substream
+from magnetar.wire.multiplex import WINDOW_BYTES, Multiplexer, Substream
 from magnetar.wire.options import MAX_METADATA_BYTES
 from serverlib.runtime.cycles import free_when_unused
 
@@ -61,12 +61,18 @@ class SubstreamContext:
         self.unsent = unsent
         self._multiplexer = multiplexer
         self.substream = stream
-        self.write = stream.write
+        self.write: Callable[[bytes], Awaitable[None]] = stream.write
         self.cancelled = stream.done
         self.peer = context.peer
         self.auth_context = context.auth_context
         self._metadata_of_call = context.invocation_metadata
         self._authorization = authorization
+
+    def carry_replication(self, window_bytes: int) -> None:
+        """Let a peer send this much ahead, and confirm the heartbeats of its links together."""
+        stream = self.substream
+        stream.wanted_window = lambda: max(window_bytes, WINDOW_BYTES)
+        self.write = lambda reply: stream.write_shared(reply, is_shared=not reply)
 
     def invocation_metadata(self) -> Iterable[tuple[str, str | bytes]]:
         of_call = self._metadata_of_call() or ()

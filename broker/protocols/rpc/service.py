@@ -44,7 +44,7 @@ from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import MULTIPLEX_FEATURE
+from magnetar.wire.multiplex import MULTIPLEX_FEATURE, MULTIPLEX_REPLICATE_FEATURE
 
 PROTOCOL_VERSION = 1
 MAX_BROKER_ADDRESSES = 32
@@ -60,6 +60,7 @@ FEATURES = (
     "renew-credentials",
     "transactions",
     MULTIPLEX_FEATURE,
+    MULTIPLEX_REPLICATE_FEATURE,
     LOOKUP_TOPICS_FEATURE,
 )
 
@@ -171,6 +172,7 @@ class BrokerService:
         handlers = {
             "Produce": self._produce,
             "Consume": self._consume,
+            "Replicate": self._replicate,
             "Receive": as_stream(self._pulls.receive),
             "Settle": as_stream(self._pulls.settle),
         }
@@ -188,6 +190,8 @@ class BrokerService:
             call.stop()
 
     async def _replicate(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        if isinstance(context, SubstreamContext):
+            context.carry_replication(self._broker.settings.limits.replication.window_bytes)
         await self._serve_stream(_REPLICATE, frames, context)
 
     async def _serve_stream(
@@ -224,7 +228,7 @@ class BrokerService:
                         topic.tenant,
                     )
                 else:
-                    if isinstance(context, SubstreamContext):
+                    if isinstance(context, SubstreamContext) and kind is not _REPLICATE:
                         opening.keep_alive_ms = 0  # the Multiplex call has its own
                     await kind.stream(self._broker, principal, context).run(opening, frames)
         except TopicMoved as moved:

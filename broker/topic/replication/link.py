@@ -22,6 +22,9 @@ class ReplicationLink(Protocol):
 
 
 class OutboundLink(ReplicationLink, Protocol):
+    async def write(self, frame: bytes, *, is_heartbeat: bool = False) -> None:
+        """Send a frame. A heartbeat may wait a moment for the equal ones of other links."""
+
     def close(self) -> None: ...
 
 

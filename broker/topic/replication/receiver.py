@@ -94,12 +94,13 @@ class Receiver:
         self._changed = Waiters()
         self.links: dict[str, _Inbound] = {}
 
-    async def serve(self, sender: str, link: ReplicationLink) -> None:
+    async def serve(self, opening: pb.OpenReplication, link: ReplicationLink) -> None:
         """Receive frames until the link fails, the peer opens another link, or the topic closes.
 
         This never returns normally. It raises the error that ended the link.
         """
         replica = self._replica
+        sender = opening.sender
         deleted = await replica.site.deletion_mark(self._topic.name)
         self._topic.refuse_if_closing()
         if sender in self.links:
@@ -115,12 +116,13 @@ class Receiver:
             compares_values=replica.compares_values,
             accepts_groups=inbound.accepts_groups,
             describes_delayed=True,
+            accepts_parts=True,
         )
         try:
             await link.write(reply.SerializeToString())
             await until_first_ends(
                 self._read(sender, inbound, link, received),
-                self._confirm(link, received),
+                self._confirm(link, received, may_be_empty=opening.accepts_empty_replies),
                 self._end(inbound.ended),
             )
         finally:
@@ -326,7 +328,7 @@ class Receiver:
         return self._stored_entries >= entries and self._stored_records >= records
 
     async def _confirm(
-        self, link: ReplicationLink, received: asyncio.Queue[_ReceivedFrame]
+        self, link: ReplicationLink, received: asyncio.Queue[_ReceivedFrame], *, may_be_empty: bool
     ) -> None:
         confirmed = 0
         while True:
@@ -342,7 +344,8 @@ class Receiver:
             if states:  # a former owner must not answer
                 await self._replica.record_durably(Received((), ()))
             reply = pb.ReplicateReply(confirmed_frames=confirmed, delayed_states=states)
-            await link.write(reply.SerializeToString())
+            is_heartbeat = may_be_empty and not (frame.copies or frame.subscriptions or states)
+            await link.write(b"" if is_heartbeat else reply.SerializeToString())
 
 
 def replicate_request(frame: bytes) -> pb.ReplicateRequest:

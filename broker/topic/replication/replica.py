@@ -22,6 +22,7 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.publishing.publish_gate import PublishGate
 from broker.topic.replication.group_cursor import GroupCursor, group_named
 from broker.topic.replication.link import Dialer, NoDialer
+from broker.topic.replication.pacing import PeerPacer
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.origin_map import HERE, OriginLedger, Run
@@ -72,6 +73,16 @@ class Site:
     The counts are kept here rather than in the topic, so that the metrics still show them after the
     topic is unloaded.
     """
+
+    _pacers: dict[str, PeerPacer] = field(default_factory=dict)
+
+    def pacer(self, peer: str) -> PeerPacer:
+        """Return what all links to a peer share."""
+        if peer not in self._pacers:
+            known = self.peers.names
+            self._pacers = {name: pacer for name, pacer in self._pacers.items() if name in known}
+            self._pacers[peer] = PeerPacer(self.clock)
+        return self._pacers[peer]
 
     def count_discarded(self, namespace: str, peer: str, messages: int) -> None:
         if messages <= 0:

@@ -13,6 +13,7 @@ from broker.topic.replication.comparison import Comparison
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.replication.layout_order import shape_of
 from broker.topic.replication.link import OutboundLink
+from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.routes import Route
 from broker.topic.replication.schedule_comparison import ScheduleComparison
@@ -165,7 +166,7 @@ class Replicator:
         comparison = Comparison(replica, self._route, self._senders)
         began_ms = replica.clock.wall_ms()
         try:
-            link, reply = await self._open()
+            opened, reply = await self._open()
         except PartitionNotFound:
             if not self._is_drained:
                 raise
@@ -173,6 +174,7 @@ class Replicator:
             self.values.disconnected(is_removed=True)
             return
         self.removed_at_peer_ms = 0
+        link = PacedLink(opened, replica, self._peer, accepts_parts=reply.accepts_parts)
         try:
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
@@ -182,11 +184,11 @@ class Replicator:
             self.changes.ignored = reply.ignores_subscriptions
             self.changes.accepts_groups = reply.accepts_groups
             self.sender = Sender(
-                replica, self._route, self._selection, self.changes, self._confirmed
+                replica, self._route, link, self._selection, self.changes, self._confirmed
             )
             self.values.connected(peer_compares=reply.compares_values)
             await until_first_ends(
-                self.sender.run(link),
+                self.sender.run(),
                 self.values.run(),
                 self._delayed.run(self.sender.ask, peer_answers=reply.describes_delayed),
             )
@@ -203,7 +205,11 @@ class Replicator:
         """
         site, name = self._replica.site, self._replica.topic.name
         opening = pb.OpenReplication(
-            topic=name, sender=site.peers.own_name, receiver=self._peer, ring=self._route.ring
+            topic=name,
+            sender=site.peers.own_name,
+            receiver=self._peer,
+            ring=self._route.ring,
+            accepts_empty_replies=True,
         )
         if self._is_drained and self._is_empty:
             return await site.dialer.open(opening)

@@ -15,13 +15,14 @@ from magnetar.errors import (
     ResourceNotFound,
     TopicNotFound,
 )
-from magnetar.links.stream import SERVICE
+from magnetar.links.connection import REPLICATE
+from magnetar.links.multiplexing import MultiplexedStream
+from magnetar.links.stream import Stream
 from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 from metadata.layouts import Layout
 
-REPLICATE: Final = SERVICE + "Replicate"
 OPEN_S: Final = 12.0
 """The timeout for opening a link.
 
@@ -117,4 +118,23 @@ class SdkDialer:
             connections.clock.monotonic_s() + OPEN_S,
             must_exist=True,
         )
-        return link, reply
+        return _StreamLink(link), reply
+
+
+class _StreamLink:
+    """A link whose heartbeats travel together with those of the other topics, if the peer can."""
+
+    def __init__(self, stream: Stream) -> None:
+        self._stream = stream
+
+    async def read(self) -> bytes:
+        return await self._stream.read()
+
+    def close(self) -> None:
+        self._stream.close()
+
+    async def write(self, frame: bytes, *, is_heartbeat: bool = False) -> None:
+        if isinstance(self._stream, MultiplexedStream):
+            await self._stream.substream.write_shared(frame, is_shared=is_heartbeat)
+        else:
+            await self._stream.write(frame)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -12,7 +13,7 @@ from broker.topic.log.log_reader import LogReader
 from broker.topic.rates.rate import Limit, Rate
 from broker.topic.replication.cursor_changes import CursorChanges, OnConfirmed
 from broker.topic.replication.layout_order import LayoutOrder
-from broker.topic.replication.link import ReplicationLink
+from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.routes import Route
 from broker.topic.replication.schema_versions import SentSchemas
@@ -22,9 +23,7 @@ from broker.topic.state.origin_map import HERE, OriginLedger
 from broker.topic.state.replication_records import Progress
 from ledger.log_entry import LogEntry
 from ledger.offload.waiting import short_wait
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import parse_header
-from magnetar.errors import OperationTimeout
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -39,6 +38,8 @@ At this limit a new notice replaces the newest queued one, so T advances in larg
 """
 BUSY_HEARTBEAT_FACTOR: Final = 8
 """The factor by which heartbeats are more frequent while messages flow."""
+LIVE_MS: Final = 2_000
+"""A frame whose messages are younger than this passes the backlogs of other topics."""
 SLOW_S: Final = 3.0
 """How long a frame may stay unconfirmed before the replication status reports the delay."""
 
@@ -74,8 +75,9 @@ class _Claim(NamedTuple):
 class PendingFrame:
     """The bookkeeping for a frame that the peer has not confirmed yet."""
 
-    began_s: float
     end: Progress
+    sent_s: float = math.inf
+    """When its last part was sent."""
     oldest_ms: int = 0
     messages: int = 0
     size_bytes: int = 0
@@ -94,12 +96,14 @@ class Sender:
         self,
         replica: Replica,
         route: Route,
+        link: PacedLink,
         selection: Selection,
         changes: CursorChanges,
         confirmed: Callable[[PendingFrame], None],
     ) -> None:
         self._replica = replica
         self._route = route
+        self._link = link
         self._changes = changes
         self._confirmed = confirmed
         self._limits = replica.limits
@@ -108,6 +112,7 @@ class Sender:
         self._schemas = SentSchemas(replica)
         self._work = asyncio.Event()
         self.wake = self._work.set
+        link.on_turn = self.wake
         self._reader = LogReader(
             replica.log, replica.site.limits, replica.clock, self.wake, lambda: self._cursor.ordinal
         )
@@ -129,9 +134,18 @@ class Sender:
     @property
     def waiting(self) -> str:
         """The reason why sending is delayed, or empty if it is not."""
-        waited_s = self._clock.monotonic_s() - self.in_flight[0].began_s if self.in_flight else 0
+        peer = self._route.peer
+        sent_s = self.in_flight[0].sent_s if self.in_flight else math.inf
+        waited_s = self._clock.monotonic_s() - min(sent_s, self._link.share.oldest_sent_s)
         if waited_s > SLOW_S:
-            return f"{self._route.peer} has not confirmed what was sent {waited_s:.0f} s ago"
+            return f"{peer} has not confirmed what was sent {waited_s:.0f} s ago"
+        rate_bytes = self._link.pacer.full_rate_bytes
+        is_in_frame = bool(self.in_flight) and self.in_flight[-1].sent_s == math.inf
+        is_behind = is_in_frame or not self._has_sent(self._replica.end)
+        if rate_bytes is not None and is_behind:
+            return (
+                f"the link to {peer} is full, at {rate_bytes * 8e-6:,.1f} Mbit/s from this broker"
+            )
         if self._throttled_s() and not self._has_sent(self._replica.end):
             return f"replication is limited to {self._rate.limit}"
         return self._reader.problem or self._order.waiting
@@ -151,33 +165,29 @@ class Sender:
         self.wake()
         return await self._answers.get()
 
-    async def run(self, link: ReplicationLink) -> None:
+    async def run(self) -> None:
         """Send until the link ends, and raise the error that ended it."""
         self._changes.reset()
         self._selection.take_sent()
         try:
-            await until_first_ends(self._listen(link), self._send(link), self._send_heartbeats())
+            await until_first_ends(self._listen(), self._send(), self._send_heartbeats())
         finally:
             self._reader.close()
             self._order.close()
             free_when_unused(self)
 
-    async def _listen(self, link: ReplicationLink) -> None:
+    async def _listen(self) -> None:
         confirmed = 0
         while True:
-            try:
-                async with timeout_after(self._limits.heartbeat_s + self._limits.timeout_s):
-                    reply = pb.ReplicateReply.FromString(await link.read())
-            except TimeoutError:
-                raise OperationTimeout(
-                    "replication timed out: the peer cluster did not reply for"
-                    f" {self._limits.timeout_s:g} s (setting replication.timeout_s)"
-                ) from None
+            data = await self._link.read()
+            reply = pb.ReplicateReply.FromString(data)
             if reply.HasField("error"):
                 raise to_exception(reply.error)
             if reply.delayed_states:
                 self._answers.put_nowait(reply.delayed_states)
-            while confirmed < reply.confirmed_frames:
+            confirmed_frames = reply.confirmed_frames if data else confirmed + 1
+            self._link.share.confirmed(confirmed_frames)
+            while confirmed < confirmed_frames:
                 confirmed += 1
                 self._confirmed(self.in_flight.popleft())
             self.wake()
@@ -189,7 +199,7 @@ class Sender:
         """
         replica, state = self._replica, self._replica.state
         while True:
-            times = {**state.complete_until_ms, HERE: self._clock.wall_ms() - 1}
+            times = {**state.complete_until_ms, HERE: self._link.pacer.heartbeat_ms()}
             claim = _Claim(
                 replica.end,
                 {
@@ -205,18 +215,26 @@ class Sender:
             self._claims.append(claim)
             self._frame_due = True
             self.subscriptions_changed()
-            for _ in range(BUSY_HEARTBEAT_FACTOR):
-                step_s = self._limits.heartbeat_s / BUSY_HEARTBEAT_FACTOR
-                await self._clock.sleep(until_tick_s(self._clock.monotonic_s(), step_s))
-                if replica.end != claim.end:
-                    break
+            await self._until_next_heartbeat(claim.end)
 
-    async def _send(self, link: ReplicationLink) -> None:
+    async def _until_next_heartbeat(self, end: Progress) -> None:
+        """Wait for a multiple of the interval, as all idle topics do, or less if `end` moves."""
+        step_s = self._limits.heartbeat_s / BUSY_HEARTBEAT_FACTOR
+        interval = round(self._clock.monotonic_s() / step_s) // BUSY_HEARTBEAT_FACTOR
+        while True:
+            await self._clock.sleep(until_tick_s(self._clock.monotonic_s(), step_s))
+            step = round(self._clock.monotonic_s() / step_s)
+            if self._replica.end != end or step // BUSY_HEARTBEAT_FACTOR != interval:
+                return
+
+    async def _send(self) -> None:
         while True:
             self._work.clear()
-            if self._has_capacity() and await self._send_frame(link):
+            if self._has_capacity() and await self._send_frame():
                 await yield_to_loop()
                 continue
+            if not self._work.is_set():
+                self._link.share.end_turn()
             self._order.check(self._cursor.ordinal)
             wait_s = self._throttled_s()
             timer = asyncio.get_running_loop().call_later(wait_s, self.wake) if wait_s else None
@@ -232,7 +250,7 @@ class Sender:
     def _has_sent(self, end: Progress) -> bool:
         return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
 
-    async def _send_frame(self, link: ReplicationLink) -> bool:
+    async def _send_frame(self) -> bool:
         """Build and send the next frame. Return False if there was nothing to do."""
         if self._rate.limit != (limit := rate_limit(self._replica)):
             self._rate = Rate(limit, self._clock.monotonic_s())
@@ -242,9 +260,14 @@ class Sender:
                 after = await self._replica.log.before_ordinal(self._sent.ordinal, exact=False)
             self._reader.seek(after)
         before = self._sent
-        frame, pending = pb.ReplicateRequest(), PendingFrame(self._clock.monotonic_s(), before)
-        await self._add_records(frame, pending)
-        self._add_entries(frame, pending)
+        await self._read_records()
+        frame, pending = pb.ReplicateRequest(), PendingFrame(before)
+        may_send = (self._records or not self._reader.at_end) and not self._throttled_s()
+        turn_bytes = self._link.share.turn_bytes() if may_send else 0
+        remaining_bytes = self._add_records(
+            frame, pending, min(turn_bytes, self._limits.frame_bytes)
+        )
+        self._add_entries(frame, pending, remaining_bytes)
         if self._changes_due or (
             frame.copies and self._changes.any_acknowledged(before.ordinal, self._sent.ordinal)
         ):
@@ -261,7 +284,7 @@ class Sender:
         if data or self._frame_due:
             self._frame_due = False
             self.in_flight.append(pending)
-            await link.write(data)
+            await self._write(frame, data, pending)
         elif self._sent == before:
             return False
         elif self.in_flight:  # only entries that are not for this peer were passed
@@ -270,7 +293,16 @@ class Sender:
             self._confirmed(pending)
         return True
 
-    async def _add_records(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
+    async def _write(self, frame: pb.ReplicateRequest, data: bytes, pending: PendingFrame) -> None:
+        if frame.copies:
+            is_live = self._clock.wall_ms() - pending.oldest_ms < LIVE_MS
+            await self._link.write_in_turn(data, is_live=is_live)
+        else:
+            is_heartbeat = not (frame.subscriptions or frame.cancelled or frame.describe_delayed)
+            await self._link.write(data, is_heartbeat=is_heartbeat)
+        pending.sent_s = self._clock.monotonic_s()
+
+    async def _read_records(self) -> None:
         end = self._replica.end
         if not self._records and self._sent.record < end.record:
             self._records.extend(
@@ -280,8 +312,14 @@ class Sender:
             )
             if not self._records:  # confirmed to an earlier owner, which deleted them
                 self._sent = end._replace(ordinal=self._sent.ordinal)
-        while self._records and not self._throttled_s():
+
+    def _add_records(
+        self, frame: pb.ReplicateRequest, pending: PendingFrame, remaining_bytes: int
+    ) -> int:
+        """Add records of the schedule up to about this size, and return the size that is left."""
+        while self._records and remaining_bytes > 0 and not self._throttled_s():
             entry = self._records.popleft()
+            remaining_bytes -= len(entry.body)
             record = decode_schedule_record(entry.body)
             added = self._selection.add_record(frame, entry.position, record)
             self._count(pending, added, len(entry.body), record.header.append_time_ms)
@@ -289,9 +327,12 @@ class Sender:
             self._sent = Progress(
                 self._sent.ordinal, entry.position, record.header.first_sequence + numbered
             )
+        return remaining_bytes
 
-    def _add_entries(self, frame: pb.ReplicateRequest, pending: PendingFrame) -> None:
-        ordinal, remaining_bytes = self._sent.ordinal, self._limits.frame_bytes
+    def _add_entries(
+        self, frame: pb.ReplicateRequest, pending: PendingFrame, remaining_bytes: int
+    ) -> None:
+        ordinal = self._sent.ordinal
         for _ in range(FRAME_ENTRIES):
             if (
                 remaining_bytes <= 0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from contextlib import closing
 from dataclasses import replace
 from typing import Final
 
@@ -11,6 +12,7 @@ from broker.topic.log.holes import Hole
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
+from broker.topic.replication.paced_link import JoiningLink
 from broker.topic.replication.receiver import Receiver
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.replicator import Replicator
@@ -203,13 +205,14 @@ class TopicReplication:
                 " same replication_clusters and replication_topology in both clusters"
             )
         refuse_if_undecided(self._replica)
-        if opening.HasField("values"):
-            if not self._replica.compares_values:
+        with closing(JoiningLink(link, self._replica)) as joining:
+            if not opening.HasField("values"):
+                await self._replica.record_durably(Received((), ((opening.sender, 0),)))
+                await self.receiver.serve(opening, joining)
+            elif self._replica.compares_values:
+                await ValueReceiver(self._replica, opening, self._values_changed).serve(joining)
+            else:
                 raise NotSupported(f"cannot compare values while {opening.receiver} is upgraded")
-            await ValueReceiver(self._replica, opening, self._values_changed).serve(link)
-            return
-        await self._replica.record_durably(Received((), ((opening.sender, 0),)))
-        await self.receiver.serve(opening.sender, link)
 
     def close(self) -> None:
         for pending in (self._starting, self._collecting):

@@ -3,26 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Mapping
+from functools import partial
 
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.link import ReplicationLink
+from broker.topic.replication.paced_link import JoiningLink, PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.value_table import ValueTable
 from broker.topic.state.replication_state import Copied
-from magnetar.concurrency.timeouts import timeout_after
+from magnetar.concurrency.together import for_each
 from magnetar.entry import parse_header
 from magnetar.errors import MagnetarError, OperationTimeout
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.errors import to_exception
 
 
-class ValueLink:
-    """A stream whose ends take turns. The end that is working sends empty frames meanwhile."""
+class _ValueLink(ABC):
+    """One end of a stream whose ends take turns. The end that is working sends empty frames."""
 
-    def __init__(self, link: ReplicationLink, replica: Replica) -> None:
-        self._link = link
+    def __init__(self, replica: Replica) -> None:
         self._replica = replica
-        self._is_reading = False
-        self._writing = asyncio.Lock()
+        self._is_waiting = False
 
     async def run(self, work: Coroutine[object, object, None]) -> None:
         await until_first_ends(work, self._send_heartbeats())
@@ -31,27 +33,70 @@ class ValueLink:
         while True:
             await self._replica.clock.sleep(self._replica.limits.heartbeat_s)
             self._replica.topic.refuse_if_closing()
-            if not self._is_reading:
-                await self.write(b"")
+            if not self._is_waiting:
+                await self._write_heartbeat()
+
+    @abstractmethod
+    async def _write_heartbeat(self) -> None: ...
+
+
+class AskingLink(_ValueLink):
+    def __init__(self, link: PacedLink, replica: Replica) -> None:
+        super().__init__(replica)
+        self._link = link
+        self._reply = pb.ValuesReply()
+
+    async def _write_heartbeat(self) -> None:
+        await self._link.write_empty()
+
+    async def ask(self, frame: bytes) -> pb.ValuesReply:
+        """Send a frame in the link's turns, and return the reply or raise its error."""
+        steps = (partial(self._write, frame), self._read)
+        try:
+            await for_each(lambda step: step(), steps, at_once=len(steps))
+        finally:
+            self._is_waiting = False
+        self._link.all_confirmed()
+        return self._reply
+
+    async def _write(self, frame: bytes) -> None:
+        await self._link.write_in_turn(frame, is_live=False)
+        self._is_waiting = True
+
+    async def _read(self) -> None:
+        while not (data := await self._link.read()):
+            pass
+        reply = pb.ReplicateReply.FromString(data)
+        if reply.HasField("error"):
+            raise to_exception(reply.error)
+        self._reply = reply.values
+
+
+class AnsweringLink(_ValueLink):
+    def __init__(self, link: JoiningLink, replica: Replica) -> None:
+        super().__init__(replica)
+        self._link = link
+
+    async def _write_heartbeat(self) -> None:
+        await self._link.write(b"")
 
     async def write(self, frame: bytes) -> None:
-        async with self._writing:
-            await self._link.write(frame)
+        await self._link.write(frame)
 
     async def read(self) -> bytes:
-        limits, self._is_reading = self._replica.limits, True
+        limits = self._replica.limits
+        self._is_waiting = True
         try:
             while True:
-                async with timeout_after(limits.heartbeat_s + limits.timeout_s):
-                    if frame := await self._link.read():
-                        return frame
+                if frame := await self._link.read(limits.heartbeat_s + limits.timeout_s):
+                    return frame
         except TimeoutError:
             raise OperationTimeout(
                 f"the peer cluster did not reply for {limits.timeout_s:g} s (setting"
                 " replication.timeout_s)"
             ) from None
         finally:
-            self._is_reading = False
+            self._is_waiting = False
 
 
 def store_value(

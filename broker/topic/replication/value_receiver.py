@@ -10,13 +10,13 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.group_cursor import GroupCursor
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.layout_order import named_versions
-from broker.topic.replication.link import ReplicationLink
+from broker.topic.replication.paced_link import JoiningLink
 from broker.topic.replication.receiver import MAX_NUMBER, MAX_ORIGIN_BYTES, replicate_request
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
 from broker.topic.replication.value_choice import Choice, History, choose
-from broker.topic.replication.value_link import ValueLink, store_value
+from broker.topic.replication.value_link import AnsweringLink, store_value
 from broker.topic.replication.value_table import (
     ALL_KEYS,
     Kind,
@@ -64,19 +64,20 @@ class ValueReceiver:
         self._result = pb.ValuesReply()
         self._has_waited = False
 
-    async def serve(self, link: ReplicationLink) -> None:
+    async def serve(self, link: JoiningLink) -> None:
         """Answer requests until the last one. Raises the error that ends the stream earlier."""
         replica = self._replica
         versions = named_versions(replica, self._marks[-1]) if self._marks else {}
         reply = pb.ReplicateReply(
             entry_formats=entry_formats(replica.site.level()),
             values=pb.ValuesReply(layout_versions=versions),
+            accepts_parts=True,
         )
         await link.write(reply.SerializeToString())
-        turns = ValueLink(link, replica)
+        turns = AnsweringLink(link, replica)
         await turns.run(self._answer_all(turns))
 
-    async def _answer_all(self, link: ValueLink) -> None:
+    async def _answer_all(self, link: AnsweringLink) -> None:
         request = replicate_request(await link.read())
         await self._prepare()
         async with self._replica.site.receiving_values:

@@ -10,6 +10,7 @@ from typing import Final
 from broker.topic.log.epoch_gate import EpochWait
 from broker.topic.replication.holdings import describe
 from broker.topic.replication.layout_order import named_versions, share_versions, shared_versions
+from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
 from broker.topic.replication.value_sender import ValueSender
@@ -196,7 +197,7 @@ class ValueReplicator:
         if replica.log.layout_marks != marks:
             raise ConnectionFailed("the topic was resized during the comparison")
         begin.start = await replica.values_start()
-        link, reply = await replica.site.dialer.open(
+        opened, reply = await replica.site.dialer.open(
             pb.OpenReplication(
                 topic=replica.topic.name,
                 sender=replica.site.peers.own_name,
@@ -205,6 +206,7 @@ class ValueReplicator:
                 values=begin,
             )
         )
+        link = PacedLink(opened, replica, route.peer, accepts_parts=reply.accepts_parts)
         try:
             if not reply.HasField("values"):
                 raise ConnectionFailed(f"a broker of {route.peer} cannot compare values")

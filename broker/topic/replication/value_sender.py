@@ -12,13 +12,13 @@ from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.rates.rate import Rate
-from broker.topic.replication.link import ReplicationLink
+from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
 from broker.topic.replication.schema_versions import SentSchemas
 from broker.topic.replication.selection import cut_view, withheld
 from broker.topic.replication.sender import rate_limit
-from broker.topic.replication.value_link import ValueLink, store_value
+from broker.topic.replication.value_link import AskingLink, store_value
 from broker.topic.replication.value_table import ALL_KEYS, Kind, Value, ValueTable
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.replication_state import VALUE, Copied
@@ -36,7 +36,6 @@ from magnetar.entry import (
     with_transaction,
 )
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.errors import to_exception
 
 OFFERS_PER_FRAME: Final = 2_000
 COPIES_PER_FRAME: Final = 512
@@ -53,14 +52,14 @@ class ValueSender:
         self,
         replica: Replica,
         route: Route,
-        link: ReplicationLink,
+        link: PacedLink,
         peer_formats: int,
         ordinals: range,
         may_store: Callable[[int], bool],
     ) -> None:
         self._replica = replica
         self._peer = route.peer
-        self._link = ValueLink(link, replica)
+        self._link = AskingLink(link, replica)
         self._peer_formats = peer_formats
         self._first, self._end = ordinals.start, ordinals.stop
         self._may_store = may_store
@@ -91,11 +90,7 @@ class ValueSender:
     async def _ask(self, step: pb.ValuesRequest, copies: Sequence[pb.Copy] = ()) -> pb.ValuesReply:
         frame = pb.ReplicateRequest(values=step, copies=copies)
         await self._schemas.add_to(frame)
-        await self._link.write(frame.SerializeToString())
-        reply = pb.ReplicateReply.FromString(await self._link.read())
-        if reply.HasField("error"):
-            raise to_exception(reply.error)
-        return reply.values
+        return await self._link.ask(frame.SerializeToString())
 
     async def _settle(self, table: ValueTable) -> None:
         wanted: set[bytes] = set()

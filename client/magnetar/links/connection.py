@@ -69,7 +69,7 @@ from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
 from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import MULTIPLEX_FEATURE
+from magnetar.wire.multiplex import MULTIPLEX_FEATURE, MULTIPLEX_REPLICATE_FEATURE
 from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
@@ -87,6 +87,7 @@ LOOKUP = SERVICE + "Lookup"
 LOOKUP_TOPICS = SERVICE + "LookupTopics"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
+REPLICATE = SERVICE + "Replicate"
 WATCH_TOPICS = SERVICE + "WatchTopics"
 MULTIPLEX = SERVICE + "Multiplex"
 MAX_MULTIPLEXED_OPENING_BYTES = 1 << 20
@@ -400,6 +401,10 @@ class Connections:
                     if multiplex and self._may_multiplex(found):
                         relay_left_out = found.relay
                         stream = await self._open_multiplexed(owner, method, first_frame(False))
+                    elif method == REPLICATE and owner in self._multiplexed.replicate_addresses:
+                        stream = await self._open_multiplexed(
+                            owner, method, first_frame(found.relay)
+                        )
                     else:
                         stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
@@ -929,7 +934,7 @@ class Connections:
             return Stream(call, address, channel)
 
         stream = self._multiplexed.open(address, presented, start_call, opening, frame)
-        if method in (PRODUCE, CONSUME):
+        if method in (PRODUCE, CONSUME, REPLICATE):
             self._renewals.follow(address, stream.substream, presented)
         return stream
 
@@ -1001,6 +1006,8 @@ class Connections:
             self._reached_broker = True
             if MULTIPLEX_FEATURE in hello.features:
                 self._multiplexed.addresses.add(address)
+            if MULTIPLEX_REPLICATE_FEATURE in hello.features:
+                self._multiplexed.replicate_addresses.add(address)
             if LOOKUP_TOPICS_FEATURE in hello.features:
                 self._lookup_calls.addresses.add(address)
             if address == self._refused_address:

@@ -142,8 +142,10 @@ class _Call:
                 self.end(LinkLost(f"{address}: the stream was cancelled"))
             case NotSupported():
                 self._calls.addresses.discard(address)
+                self._calls.replicate_addresses.discard(address)
                 self.end(NotMultiplexed(str(error)))
             case InvalidFrame():
+                self._calls.replicate_addresses.discard(address)  # it may lead to an older broker
                 self.end(ConnectionFailed(f"{address}: {error}; reconnecting"))
             case MagnetarError():
                 self.end(error)
@@ -189,6 +191,8 @@ class MultiplexedCalls:
         self.keep_alive_ms = keep_alive_ms
         self.addresses: set[str] = set()
         """The addresses at which a broker has offered the Multiplex call."""
+        self.replicate_addresses: set[str] = set()
+        """Those at which the call can also carry Replicate streams."""
         self.tasks: set[asyncio.Task[NoReturn]] = set()
         self._newest: dict[str, _Call] = {}
 

@@ -630,6 +630,7 @@ class MultiplexFrame(_message.Message):
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     WINDOW_REDUCTIONS_FIELD_NUMBER: _builtins.int
+    SHARED_PAYLOADS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payloads, concatenated. Each is one request or reply of its stream's method."""
     keep_alive_ms: _builtins.int
@@ -670,6 +671,10 @@ class MultiplexFrame(_message.Message):
         payload, and only if the stream has `accepts_window_reduction`. Updates may return the bytes.
         """
 
+    @_builtins.property
+    def shared_payloads(self) -> _containers.RepeatedCompositeFieldContainer[Global___SharedPayload]:
+        """These come before the payloads in `data`. Only Replicate streams use them."""
+
     def __init__(
         self,
         *,
@@ -683,14 +688,42 @@ class MultiplexFrame(_message.Message):
         keep_alive_ms: _builtins.int = ...,
         error: Global___Error | None = ...,
         window_reductions: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
+        shared_payloads: _abc.Iterable[Global___SharedPayload] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "stream_ids", b"stream_ids", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "shared_payloads", b"shared_payloads", "stream_ids", b"stream_ids", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MultiplexFrame: _TypeAlias = MultiplexFrame  # noqa: Y015
+
+@_typing.final
+class SharedPayload(_message.Message):
+    """One payload for each of several streams."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PAYLOAD_FIELD_NUMBER: _builtins.int
+    RUNS_FIELD_NUMBER: _builtins.int
+    payload: _builtins.bytes
+    @_builtins.property
+    def runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Pairs of numbers: how many stream ids to skip, counting from 0, and how many then get the payload."""
+
+    def __init__(
+        self,
+        *,
+        payload: _builtins.bytes = ...,
+        runs: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["payload", b"payload", "runs", b"runs"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SharedPayload: _TypeAlias = SharedPayload  # noqa: Y015
 
 @_typing.final
 class OpenStream(_message.Message):
@@ -706,7 +739,9 @@ class OpenStream(_message.Message):
     stream_id: _builtins.int
     """Not used before in this call."""
     method: _builtins.str
-    """"Produce" or "Consume"; or "Receive" or "Settle", with one request."""
+    """"Produce" or "Consume"; "Receive" or "Settle", with one request; or "Replicate", which requires
+    the feature "multiplex-replicate".
+    """
     request_id: _builtins.str
     """Replaces the header `x-request-id`."""
     authorization: _builtins.str
@@ -2542,6 +2577,7 @@ class OpenReplication(_message.Message):
     RING_FIELD_NUMBER: _builtins.int
     RELAY_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
+    ACCEPTS_EMPTY_REPLIES_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     sender: _builtins.str
     """The name of the sending cluster."""
@@ -2551,6 +2587,8 @@ class OpenReplication(_message.Message):
     """The sender relies on the receiver to forward its messages to the next cluster."""
     relay: _builtins.bool
     """See OpenProducer.relay."""
+    accepts_empty_replies: _builtins.bool
+    """The sender takes an empty reply as the confirmation of one more frame."""
     @_builtins.property
     def values(self) -> Global___OpenValues:
         """Set if the stream compares the values of a compacted topic, beside the link that carries its
@@ -2566,10 +2604,11 @@ class OpenReplication(_message.Message):
         ring: _builtins.bool = ...,
         relay: _builtins.bool = ...,
         values: Global___OpenValues | None = ...,
+        accepts_empty_replies: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["receiver", b"receiver", "relay", b"relay", "ring", b"ring", "sender", b"sender", "topic", b"topic", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_empty_replies", b"accepts_empty_replies", "receiver", b"receiver", "relay", b"relay", "ring", b"ring", "sender", b"sender", "topic", b"topic", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3033,10 +3072,17 @@ class ReplicateRequest(_message.Message):
     SCHEMAS_FIELD_NUMBER: _builtins.int
     VALUES_FIELD_NUMBER: _builtins.int
     DESCRIBE_DELAYED_FIELD_NUMBER: _builtins.int
+    PART_FIELD_NUMBER: _builtins.int
+    LAST_PART_FIELD_NUMBER: _builtins.int
     ids_went_back: _builtins.bool
     """The sender's new ids may be below the receiver's watermarks, so the receiver must not use the
     watermarks to detect duplicates.
     """
+    part: _builtins.bytes
+    """Instead of the other fields: a part of an encoded ReplicateRequest, or its last part. The
+    receiver answers each with `received_part`. The whole counts as one frame.
+    """
+    last_part: _builtins.bytes
     @_builtins.property
     def open(self) -> Global___OpenReplication: ...
     @_builtins.property
@@ -3075,10 +3121,12 @@ class ReplicateRequest(_message.Message):
         schemas: _abc.Iterable[Global___SchemaVersion] | None = ...,
         values: Global___ValuesRequest | None = ...,
         describe_delayed: _abc.Iterable[Global___Span] | None = ...,
+        part: _builtins.bytes = ...,
+        last_part: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["open", b"open", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "describe_delayed", b"describe_delayed", "ids_went_back", b"ids_went_back", "open", b"open", "schemas", b"schemas", "subscriptions", b"subscriptions", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancelled", b"cancelled", "complete_until_ms", b"complete_until_ms", "copies", b"copies", "describe_delayed", b"describe_delayed", "ids_went_back", b"ids_went_back", "last_part", b"last_part", "open", b"open", "part", b"part", "schemas", b"schemas", "subscriptions", b"subscriptions", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3167,6 +3215,8 @@ class ReplicateReply(_message.Message):
     ACCEPTS_GROUPS_FIELD_NUMBER: _builtins.int
     DESCRIBES_DELAYED_FIELD_NUMBER: _builtins.int
     DELAYED_STATES_FIELD_NUMBER: _builtins.int
+    ACCEPTS_PARTS_FIELD_NUMBER: _builtins.int
+    RECEIVED_PART_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
@@ -3181,6 +3231,10 @@ class ReplicateReply(_message.Message):
     """Set in the first reply if updates may name consumer groups."""
     describes_delayed: _builtins.bool
     """Set in the first reply if `describe_delayed` may be used."""
+    accepts_parts: _builtins.bool
+    """Set in the first reply if a frame may be sent in parts."""
+    received_part: _builtins.bool
+    """The only field of the reply that says that one more part has arrived."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -3207,10 +3261,12 @@ class ReplicateReply(_message.Message):
         accepts_groups: _builtins.bool = ...,
         describes_delayed: _builtins.bool = ...,
         delayed_states: _abc.Iterable[Global___DelayedState] | None = ...,
+        accepts_parts: _builtins.bool = ...,
+        received_part: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "delayed_states", b"delayed_states", "describes_delayed", b"describes_delayed", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "accepts_parts", b"accepts_parts", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "delayed_states", b"delayed_states", "describes_delayed", b"describes_delayed", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "received_part", b"received_part", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -18,8 +18,10 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_single, encode_multiplex, encode_single
+from magnetar.wire.shared_payloads import MAX_SHARED_BYTES, SharedPayloads, unshared
 
 MULTIPLEX_FEATURE: Final = "multiplex"
+MULTIPLEX_REPLICATE_FEATURE: Final = "multiplex-replicate"
 MAX_STREAMS: Final = 16_384
 WINDOW_BYTES: Final = 4 << 20
 MIN_WINDOW_BYTES: Final = 128 << 10
@@ -114,6 +116,19 @@ class Substream:
         else:
             await multiplexer.put_in_turn(self, payload)
 
+    async def write_shared(self, payload: bytes, *, is_shared: bool) -> None:
+        """Like `write`, but a payload that `is_shared` waits a moment for equal ones of others.
+
+        A stream that uses this must not use `write` too, and its peer must know shared payloads.
+        """
+        may_share = self._send_window > 0 and not self.ended and len(payload) <= MAX_SHARED_BYTES
+        if is_shared and may_share:
+            self._send_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
+            self._multiplexer.put_shared(self.stream_id, payload)
+            return
+        self._multiplexer.flush_shared(self.stream_id)
+        await self.write(payload)
+
     @property
     def writable(self) -> bool:
         """Whether a payload may be queued with `put`, without waiting."""
@@ -178,6 +193,7 @@ class Substream:
         """End the stream after the queued payloads, and discard the unread ones."""
         self._received.clear()
         if not self.ended:
+            self._multiplexer.flush_shared(self.stream_id)
             self._multiplexer.next_frame().close.append(self.stream_id)
             self.end()
 
@@ -287,6 +303,21 @@ class Multiplexer:
         """The future on which `send_forever` waits, or None while it has frames to write."""
         self._flushes = Waiters()
         self._before_sending: deque[Callable[[], None]] = deque()
+        self._shared: SharedPayloads | None = None
+
+    def put_shared(self, stream_id: int, payload: bytes) -> None:
+        if self._shared is None:
+            self._shared = SharedPayloads(self._queue_shared)
+        self._shared.add(stream_id, payload)
+
+    def flush_shared(self, stream_id: int) -> None:
+        """Queue the shared payloads now, if one of them is this stream's."""
+        if self._shared is not None and stream_id in self._shared:
+            self._shared.flush()
+
+    def _queue_shared(self, payloads: list[pb.SharedPayload]) -> None:
+        """Begin a frame, because they must follow the streams' payloads in the last one."""
+        self._queue_frame().frame = pb.MultiplexFrame(shared_payloads=payloads)
 
     def add(self, stream_id: int) -> Substream:
         """Add a stream. Raises InvalidFrame if the id is in use, or too many streams are open."""
@@ -409,6 +440,10 @@ class Multiplexer:
         for stream_id in frame.window_updates:
             if stream := streams.get(stream_id):
                 stream.grow_window(frame.window_updates[stream_id])
+        if frame.shared_payloads:
+            for stream_id, payload in unshared(frame.shared_payloads, MAX_STREAMS):
+                if stream := streams.get(stream_id):
+                    stream.receive(payload)
         for stream_id, payload in zip(frame.stream_ids[:], payloads, strict=True):
             if stream := streams.get(stream_id):
                 stream.receive(payload)
@@ -418,6 +453,9 @@ class Multiplexer:
 
     def end(self) -> None:
         """End all streams, because the call is ending. Their queued payloads can still be sent."""
+        if self._shared is not None:
+            self._shared.flush()
+            self._shared = None
         for stream in list(self.streams.values()):
             if not stream.ended:
                 stream.end()

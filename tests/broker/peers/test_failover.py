@@ -212,6 +212,7 @@ async def test_a_planned_failover_names_a_backlog_that_the_target_dropped(capsys
         producer = await east.client.create_producer("t")
         await producer.send(b"dropped")
         assert not (await first_status(east, "east"))[0].gaps
+        await eventually(lambda: west.admin.subscriptions.list("t"))
         await eventually(lambda: west.admin.subscriptions.peek("t", "s", 1))
         await west.admin.topics.truncate("t")
         await producer.send(b"kept")

@@ -86,7 +86,7 @@ class Application:
             encode_batch(
                 PRODUCER,
                 messages[0].number,
-                [b"%d" % one.number for one in messages],
+                [self._site.sites.payload(one.number) for one in messages],
                 publish_time_ms=now_ms,
                 columns=Columns(
                     properties=[with_clusters({}, one.choice) for one in messages],

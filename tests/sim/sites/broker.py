@@ -31,9 +31,9 @@ class WideLink:
         frame = await self._inbox.get()
         if frame is None:
             raise ConnectionFailed("the link was lost")
-        return frame[1:]
+        return bytes(frame[1:])
 
-    async def write(self, frame: bytes) -> None:
+    async def write(self, frame: bytes, *, is_heartbeat: bool = False) -> None:
         self.side.send_object(b"\0" + frame)  # the fabric looks at a frame's first byte
 
     def close(self) -> None:

@@ -154,7 +154,7 @@ class ValuesBroker(SiteBroker):
         return encode_batch(
             "p",
             writes[0].number,
-            [b"" if one.is_tombstone else b"%d" % one.number for one in writes],
+            [b"" if one.is_tombstone else self.world.sites.payload(one.number) for one in writes],
             publish_time_ms=self.broker.clock.wall_ms(),
             columns=Columns(
                 partition_keys=[one.key for one in writes],

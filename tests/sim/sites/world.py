@@ -1,6 +1,6 @@
 """The sites workload: several clusters, each with its own metadata, bookies, brokers and faults.
 
-The links between them fail in either direction, and whole clusters lose power.
+The links between them may be slow and long, and fail in either direction, and whole clusters lose power.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import random
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from itertools import islice, product
+from itertools import islice, permutations, product
 
 from broker.topic.topic import Topic
 from metadata.peers import Peer, PeerRepository, PeersRecord
@@ -18,7 +18,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.config import draw
 from tests.sim.log_owner import TOPIC
 from tests.sim.loop import SimLoop, SimulationError
-from tests.sim.network import Fabric, LinkTimes
+from tests.sim.network import Bandwidth, Fabric, LinkTimes
 from tests.sim.sites.application import SHARED, WITNESS
 from tests.sim.sites.broker import SiteBroker
 from tests.sim.sites.record import TARGET, Record
@@ -27,6 +27,13 @@ from tests.sim.trace import Trace
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
 FAULT_PHASE_S = 5.5
+SLOW_RATE_BYTES = 40_000
+LARGE_BYTES = 3 * SLOW_RATE_BYTES
+"""A message of this size takes longer on a slow link than the timeout of replication."""
+
+
+def _broker_pairs(source: str, target: str) -> list[tuple[str, str]]:
+    return [(f"{source}-b{m}", f"{target}-b{n}") for m, n in product("01", "01")]
 
 
 class Site(ClusterWorld):
@@ -129,6 +136,27 @@ class SitesWorld:
         ]
         self._faults: Counter[str] = Counter()
         self.publishing = False
+        self._padding: list[int] = []
+        link_chance = random.Random(f"{seed}/slow")
+        if link_chance.random() < 0.4:
+            self._slow_down_links(link_chance)
+
+    def _slow_down_links(self, chance: random.Random) -> None:
+        """Limit each direction between two clusters, and make some messages large."""
+        self._faults["slow_site_links"] += 1
+        for source, target in permutations(self.record.names, 2):
+            bandwidth = Bandwidth(SLOW_RATE_BYTES * chance.choice((1, 1, 5)))
+            delay_s = chance.choice((0.0, 0.1))
+            for pair in _broker_pairs(source, target):
+                self.between.bandwidths[pair] = bandwidth
+                self.between.slow_down(*pair, delay_s)
+        self._padding = [LARGE_BYTES, *(chance.choice((0, 0, 700, 3_000)) for _ in range(40))]
+        chance.shuffle(self._padding)
+
+    def payload(self, number: int) -> bytes:
+        """Return the payload of a new message. `int` reads the number from it."""
+        padding = self._padding.pop() if self._padding and number % 5 == 0 else 0
+        return b"%d" % number + b" " * padding
 
     def run(self) -> Outcome:
         try:
@@ -252,8 +280,7 @@ class SitesWorld:
 
     def part(self, source: str, target: str, seconds: float) -> None:
         """Block one direction between two clusters."""
-        for m, n in product("01", "01"):
-            pair = f"{source}-b{m}", f"{target}-b{n}"
+        for pair in _broker_pairs(source, target):
             self.between.block(*pair)
             self.loop.after(seconds, self.between.unblock, *pair)
 
