@@ -19,6 +19,7 @@ from bench.blocking import blocking
 from bench.children import collect_figures
 from bench.client_failover import kafka_owner_killed, pulsar_owner_killed
 from bench.compaction_killed import compaction_killed
+from bench.distant_sites import distant_sites
 from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
 from bench.inspection_rows import console, search
 from bench.kafka_rows import idle_consumer, short_lived_producers
@@ -321,6 +322,7 @@ MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
     "secured-clients": partial(secured, plain_storage=True),
     "replication": replication,
     "site-outage": site_outage,
+    "distant-sites": distant_sites,
     "elastic-brokers": scale_brokers,
     "hand-offs": hand_offs,
     "elastic-bookies": scale_bookies,

@@ -129,6 +129,12 @@ ROWS: Final = (
          Target("catch_up_ratio", minimum=2), Target("errors", maximum=0)), runs=1,
     ),
     Row(
+        "distant-sites", "200 replicated topics over a link of 20 Mbit/s and 200 ms", Kind.FEATURE,
+        (Target("stored_share", minimum=0.85), Target("quiet_max_trips", maximum=10),
+         Target("grant_max_trips", maximum=10), Target("failover_at_target_trips", maximum=50),
+         Target("failover_at_source_trips", maximum=50), Target("idle_ratio", maximum=0.1)), runs=1,
+    ),
+    Row(
         "catch-up", "catch-up reads of 1 KB while publishing 10,000/s", Kind.CATCH_UP,
         (Target("read_per_s", minimum=60_000),),
     ),

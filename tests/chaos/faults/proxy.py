@@ -15,6 +15,7 @@ from tests.chaos.faults.firewall import rules
 from tests.chaos.forms.processes import RUNNER_HOST
 from tests.chaos.site import Site
 from tests.chaos.waiting import require_eventually
+from tests.support.long_link import Direction, relay
 
 _CHUNK_BYTES: Final = 1 << 20
 _WRITES: Final = {1, 2, 5, 14, 15}
@@ -72,6 +73,20 @@ class Jitter(Behaviour):
             await asyncio.sleep(self._random.uniform(0, self._max_delay_s))
             self.hits += 1
             await target.send(data)
+
+
+class Distance(Behaviour):
+    """Makes connections share the delay and the rate of a link."""
+
+    kind, unit = "long link", "connections relayed"
+
+    def __init__(self, there: Direction, back: Direction) -> None:
+        self._directions = there, back
+
+    async def serve(self, client: End, server: End) -> None:
+        self.hits += 1
+        ends = (client.reader, client.writer), (server.reader, server.writer)
+        await relay(*ends, *self._directions)
 
 
 class HalfOpen(Behaviour):
@@ -136,14 +151,14 @@ async def proxied(
     """Reset the connections from `node` to `targets`, and route new ones through the proxy."""
     connections: list[asyncio.Task[None]] = []
 
-    async def relay(target: Node, client: End) -> None:
+    async def serve(target: Node, client: End) -> None:
         with suppress(OSError, EOFError), closing(client.writer):
             server = End(*await asyncio.open_connection(target.host, target.port))
             with closing(server.writer):
                 await behaviour.serve(client, server)
 
     def accept(target: Node, *streams) -> None:
-        connections.append(asyncio.create_task(relay(target, End(*streams))))
+        connections.append(asyncio.create_task(serve(target, End(*streams))))
 
     listeners = {
         f"ip daddr {target.host} tcp dport {target.port}": await asyncio.start_server(

@@ -14,7 +14,7 @@ from tests.chaos.scenarios import clients, crashes, disks, links, metadata, oper
 from tests.chaos.site import Site
 
 RELEASE: Final = "21ef4c90fc6d7c17ee43b28ec94ccd729c11ab2d"
-"""The previous release, 0.3.0."""
+"""The previous release."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +61,8 @@ LIBRARY: Final = (
     Scenario("22", sites.lose_site, Feature.HOOKS, Layout(sites=2)),
     Scenario("23", operations.decommission, Feature.HOOKS),
     Scenario("24", crashes.starve_bookie),
+    Scenario("25", sites.slow_link, Feature.HOOKS, Layout(sites=2)),
+    Scenario("26", sites.long_link, Feature.HOOKS, Layout(sites=2)),
     Scenario(
         "22-long", sites.lose_site_for_long, Feature.HOOKS, Layout(sites=2), sites.LONG_OUTAGE_S
     ),

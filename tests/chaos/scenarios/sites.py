@@ -10,15 +10,17 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import Final
 
-from magnetar import Client, Consumer, ConsumerType
+from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.admin.admin import Admin
 from tests.chaos.faults.firewall import hosts, rules
+from tests.chaos.faults.proxy import Distance, proxied
 from tests.chaos.faults.signals import killed
 from tests.chaos.site import Site
-from tests.chaos.waiting import LIMIT_S, require
+from tests.chaos.waiting import LIMIT_S, require, require_eventually
 from tests.chaos.workload.history import Kind, payload_of
 from tests.chaos.workload.replication import REPLICATED, is_replicated
 from tests.chaos.workload.roaming_group import RoamingGroup
+from tests.support.long_link import MBIT, LongLink
 
 OUTAGE_S: Final = 30.0
 LONG_OUTAGE_S: Final = 600.0
@@ -70,6 +72,54 @@ async def lose_site(site: Site, outage_s: float = OUTAGE_S) -> None:
         return not (await admin.subscriptions.stats(topic, "roaming")).backlog_messages
 
     await site.observe("the acknowledgements of the other site arrive", is_consumed)
+
+
+async def slow_link(site: Site) -> None:
+    """The link between the sites has 1 Mbit/s, and a large message crosses beside the workload."""
+    await _catch_up_over(site, LongLink(round_trip_s=0.08, rate_bytes=MBIT), large_bytes=2_000_000)
+
+
+async def long_link(site: Site) -> None:
+    """The link between the sites has a round trip of 0.6 s, and an owner dies while it is full."""
+    link = LongLink(round_trip_s=0.6, rate_bytes=10 * MBIT)
+    await _catch_up_over(site, link, large_bytes=5_000_000, kills_owner=True)
+
+
+async def _catch_up_over(
+    site: Site, link: LongLink, *, large_bytes: int, kills_owner: bool = False
+) -> None:
+    [peer] = site.peers
+    topic = f"large-{time.monotonic_ns()}"
+    payloads = [b"before", site.random.randbytes(large_bytes), b"after"]
+    async with AsyncExitStack() as stack:
+        client = await stack.enter_async_context(site.client())
+        await client.admin.topics.create(topic)
+        await client.admin.policies.set({"retention_minutes": -1}, topic=topic)
+        await site.replicate(topic)
+        await site.observe("the topic is replicated", partial(is_replicated, topics=[topic]))
+        for near, far, distance in (
+            (site, peer, Distance(link.outward, link.inward)),
+            (peer, site, Distance(link.inward, link.outward)),
+        ):
+            for broker in near.brokers:
+                await stack.enter_async_context(proxied(near, broker, far.brokers, distance))
+        producer = await client.create_producer(topic)
+        for payload in payloads:
+            await producer.send(payload)
+        if kills_owner:
+            await require_eventually(
+                "a part has crossed", lambda: link.outward.carried_bytes > large_bytes // 2
+            )
+            victim = site.random.choice((site, peer))
+            async with killed(victim, await victim.owner(topic)):
+                await victim.workload.progress()
+        await site.observe("the large message crosses", partial(is_replicated, topics=[topic]))
+        await _catch_up(site)
+    async with peer.client() as client:
+        reader = await client.create_reader(topic, InitialPosition.Earliest)
+        count = (await client.admin.topics.stats(topic)).messages
+        stored = [(await reader.read_next(int(LIMIT_S * 1000))).data for _ in range(count)]
+    require(stored == payloads, f"the peer has messages of {[len(one) for one in stored]} bytes")
 
 
 async def _flap(site: Site, peer: Site) -> None:

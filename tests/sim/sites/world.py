@@ -1,6 +1,7 @@
 """The sites workload: several clusters, each with its own metadata, bookies, brokers and faults.
 
-The links between them may be slow and long, and fail in either direction, and whole clusters lose power.
+The links between them may be slow and long, and fail in either direction. Whole clusters also lose
+power.
 """
 
 from __future__ import annotations
