@@ -56,8 +56,8 @@ class ReplicationLimits:
         32 * MIB,
         KIB,
         GIB,
-        "Maximum unconfirmed bytes per topic and peer. Set it to at least the desired rate times"
-        " the round-trip time.",
+        "Maximum unconfirmed bytes per topic and peer. Set it at both sites to at least a topic's"
+        " desired rate times the round-trip time.",
         section="Replication",
     )
     frame_bytes: int = setting(
@@ -74,7 +74,10 @@ class ReplicationLimits:
         " costs a write in both clusters.",
     )
     timeout_s: float = setting(
-        30.0, 0.1, 3_600, "How long a peer may confirm nothing before the link to it is replaced."
+        30.0,
+        0.1,
+        3_600,
+        "How long a peer may report no progress before the link to it is replaced.",
     )
     retry_max_s: float = setting(2.0, 0.01, 600, "Maximum pause between attempts to reach a peer.")
     origin_runs: int = setting(

@@ -8,7 +8,7 @@ receiving side on the right::
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
 A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
-identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G15 refer to
+identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G16 refer to
 rules in docs/protocol.md.
 
 Modules, in reading order:
@@ -21,6 +21,8 @@ Modules, in reading order:
 - `comparison`: finds the messages that a peer lacks when a link opens
 - `holdings`: the summary in which a peer reports which messages it has
 - `sender`: sends frames over one link
+- `pacing`: decides which of a broker's links to a peer sends next, and how much
+- `paced_link`: sends a large frame in parts, and joins them
 - `layout_order`: holds a link back at each resize, until the peer has followed it
 - `schema_versions`: gives replicated batches the schema versions of the receiving cluster.
 - `selection`: chooses the messages to send

@@ -25,6 +25,7 @@ CREDIT_BYTES: Final = MIN_PART_BYTES
 """How far a link that has been idle goes before the others."""
 FULL_AFTER_S: Final = 3.0
 """How long links must keep waiting for turns before the statistics say so."""
+RATE_PERIOD_S: Final = 10.0
 SAME_TIME_S: Final = 0.1
 """Heartbeats within this time state the same time, so that they can be sent as one."""
 
@@ -56,6 +57,9 @@ class PeerPacer:
         """The charge of the link whose frame was begun last."""
         self._limited_since_s = -math.inf
         self._limited_until_s = -math.inf
+        self._delivered_bytes = 0
+        self._marks: deque[tuple[float, int]] = deque(maxlen=2)
+        """Two recent times at which the window was full, each with `_delivered_bytes` then."""
         self._heartbeat = (-SAME_TIME_S, 0)
 
     def heartbeat_ms(self) -> int:
@@ -79,8 +83,9 @@ class PeerPacer:
         """The bytes per second that the peer receives, if the window has been full for a while."""
         now_s = self.clock.monotonic_s()
         is_limited = self._waiting or now_s < self._limited_until_s
-        if is_limited and now_s - self._limited_since_s > FULL_AFTER_S:
-            return self._window.rate_bytes(now_s=now_s)
+        if is_limited and self._marks and now_s - self._limited_since_s > FULL_AFTER_S:
+            since_s, since_bytes = self._marks[0]
+            return (self._delivered_bytes - since_bytes) / (now_s - since_s)
         return None
 
     def request(self, share: LinkShare, charge: float) -> int:
@@ -89,6 +94,9 @@ class PeerPacer:
         if self._flight_bytes >= self.window_bytes:
             if now_s > self._limited_until_s and not self._waiting:
                 self._limited_since_s = now_s
+                self._marks.clear()
+            if not self._marks or now_s - self._marks[-1][0] > RATE_PERIOD_S:
+                self._marks.append((now_s, self._delivered_bytes))
             self._limited_until_s = now_s + FULL_AFTER_S
         number = next(self._arrivals)
         heapq.heappush(self._waiting, (charge, number, share))
@@ -121,6 +129,7 @@ class PeerPacer:
         slow bookie. It must not keep the other topics from sending.
         """
         clock = self.clock
+        self._delivered_bytes += size_bytes
         self._window.delivered(
             size_bytes, sent_s=sent_s, now_s=clock.monotonic_s(), wall_ms=clock.wall_ms()
         )

@@ -7,6 +7,8 @@ Its schema is in `proto/magnetar/wire`.
 - `messaging_pb2`, `messaging_pb2_grpc`: generated from `messaging.proto`, for other languages.
 - `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `multiplex`: many streams in one call, each with its own flow control.
+- `shared_payloads`: sends the equal payloads of many streams as one.
+- `link_window`: limits the bytes in flight by what a network path delivers.
 - `lookup_topics`: the feature name and the limit of the call that looks up many topics.
 - `errors`: converts between exceptions and wire errors.
 - `schemas`: converts schemas to and from their messages.

@@ -66,11 +66,13 @@ class LinkWindow:
         self._shortest_s = min(self._shortest_s, now_s - sent_s)
         self._round_trip_s = min(self._round_trip_s, self._shortest_s)
         self._forget(now_s)
+        # Reports may come in bursts. These bytes took longer than the time that the window covers.
+        credit_bytes = size_bytes / max((now_s - sent_s) / self.full_round_trip_s, 1)
         if self._deliveries and now_s - self._deliveries[-1][0] < _STEP_S:
-            self._deliveries[-1][1] += size_bytes
+            self._deliveries[-1][1] += credit_bytes
         else:
-            self._deliveries.append([now_s, size_bytes])
-        self._sum_bytes += size_bytes
+            self._deliveries.append([now_s, credit_bytes])
+        self._sum_bytes += credit_bytes
 
     def size_bytes(self, *, now_s: float, wall_ms: int) -> int:
         """Return how many bytes may be in flight."""
@@ -80,11 +82,6 @@ class LinkWindow:
             share = max(self.round_trip_s, QUEUE_S / 4) / self.full_round_trip_s / 4
             return MIN_PART_BYTES + int(share * self._sum_bytes)
         return MIN_WINDOW_BYTES + int(self._sum_bytes)
-
-    def rate_bytes(self, *, now_s: float) -> float:
-        """Return the bytes per second that were delivered lately."""
-        self._forget(now_s)
-        return self._sum_bytes / self.full_round_trip_s
 
     def _forget(self, now_s: float) -> None:
         oldest_s = now_s - self.full_round_trip_s

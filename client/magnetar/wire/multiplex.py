@@ -18,6 +18,7 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_single, encode_multiplex, encode_single
+from magnetar.wire.link_window import MIN_PART_BYTES
 from magnetar.wire.shared_payloads import MAX_SHARED_BYTES, SharedPayloads, unshared
 
 MULTIPLEX_FEATURE: Final = "multiplex"
@@ -128,6 +129,7 @@ class Substream:
             return
         self._multiplexer.flush_shared(self.stream_id)
         await self.write(payload)
+        self._multiplexer.end_frame_after_part()
 
     @property
     def writable(self) -> bool:
@@ -265,13 +267,14 @@ class Substream:
 
 
 class _QueuedFrame:
-    __slots__ = ("frame", "payloads", "size_bytes", "stream_ids")
+    __slots__ = ("frame", "is_ended", "payloads", "size_bytes", "stream_ids")
 
     def __init__(self) -> None:
         self.frame: pb.MultiplexFrame | None = None
         self.stream_ids: list[int] = []
         self.payloads: list[bytes] = []
         self.size_bytes = 0
+        self.is_ended = False
 
     def encode(self) -> bytes:
         if self.frame is None and len(self.payloads) == 1:
@@ -314,6 +317,11 @@ class Multiplexer:
         """Queue the shared payloads now, if one of them is this stream's."""
         if self._shared is not None and stream_id in self._shared:
             self._shared.flush()
+
+    def end_frame_after_part(self) -> None:
+        """Keep the parts of a paced sender in frames of their own, which arrive one by one."""
+        if self._queue and self._queue[-1].size_bytes >= MIN_PART_BYTES:
+            self._queue[-1].is_ended = True
 
     def _queue_shared(self, payloads: list[pb.SharedPayload]) -> None:
         """Begin a frame, because they must follow the streams' payloads in the last one."""
@@ -360,7 +368,9 @@ class Multiplexer:
         size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
         last = self._queue[-1] if self._queue else self._queue_frame()
         if (count := len(last.payloads)) and (
-            count >= self._frame_payloads or last.size_bytes + size_bytes > self._frame_bytes
+            count >= self._frame_payloads
+            or last.is_ended
+            or last.size_bytes + size_bytes > self._frame_bytes
         ):
             last = self._queue_frame()
         last.stream_ids.append(stream_id)

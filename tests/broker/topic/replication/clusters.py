@@ -110,6 +110,21 @@ class Cluster:
         return [message.data.decode() for message in found]
 
 
+async def complete_until_ms(cluster: Cluster, origin: str) -> int:
+    origins = (await cluster.client.admin.topics.stats(TOPIC)).origins
+    return next((one.complete_until_ms for one in origins if one.cluster == origin), 0)
+
+
+async def complete(cluster: Cluster, origin: str) -> int:
+    now_ms = SystemClock().wall_ms()
+
+    async def reached() -> bool:
+        return await complete_until_ms(cluster, origin) >= now_ms
+
+    await eventually(reached)
+    return now_ms
+
+
 @asynccontextmanager
 async def clusters(
     *names: str, settings: dict | None = None, **policies: PolicyValue

@@ -7,31 +7,23 @@ import asyncio
 import grpc
 import pytest
 
-from broker.topic.replication.sdk_dialer import REPLICATE
 from broker.topic.replication.sender import until_tick_s
 from magnetar.entry import encode_batch
 from magnetar.errors import InvalidArgument, ResourceInUse
+from magnetar.links.connection import REPLICATE
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from metadata.levels import REPLICATION
-from tests.broker.topic.replication.clusters import LIMITS, TOPIC, WAIT_MS, Cluster, clusters
-from tests.support.waiting import eventually
-
-
-async def complete_until_ms(cluster: Cluster, origin: str) -> int:
-    origins = (await cluster.client.admin.topics.stats(TOPIC)).origins
-    return next((one.complete_until_ms for one in origins if one.cluster == origin), 0)
-
-
-async def complete(cluster: Cluster, origin: str) -> int:
-    now_ms = SystemClock().wall_ms()
-
-    async def reached() -> bool:
-        return await complete_until_ms(cluster, origin) >= now_ms
-
-    await eventually(reached)
-    return now_ms
+from tests.broker.topic.replication.clusters import (
+    LIMITS,
+    TOPIC,
+    WAIT_MS,
+    Cluster,
+    clusters,
+    complete,
+    complete_until_ms,
+)
 
 
 async def test_a_copy_is_the_same_message_and_leaves_its_producers_name_free() -> None:

@@ -1,0 +1,69 @@
+"""A site of this tree and one of release 0.5.0 replicate to each other over a long link."""
+
+from __future__ import annotations
+
+import time
+from contextlib import AsyncExitStack
+from random import Random
+
+import pytest
+
+from magnetar import Client, InitialPosition
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
+from server.local.processes import start, stop
+from tests.compatibility.mixed import NAMESPACE, join
+from tests.releases import unpack
+from tests.support.long_link import MBIT, LongLink
+from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+async def sites(tmp_path):
+    link = LongLink(round_trip_s=0.05, rate_bytes=20 * MBIT)
+    clients, urls = {}, {}
+    async with AsyncExitStack() as stack:
+        for name, more in (("old", unpack("0.5.0", tmp_path)), ("new", {})):
+            port = free_port()
+            command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
+            command.append(f"--http-port={free_port()}")
+            child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
+            stack.callback(stop, [child])
+            child.wait_until_ready(READY)
+            relayed = await stack.enter_async_context(link.port_to(port, is_far=name == "old"))
+            urls[name] = f"magnetar://{LOOPBACK}:{relayed}"
+            clients[name] = await stack.enter_async_context(Client(f"magnetar://{LOOPBACK}:{port}"))
+        yield clients, urls
+
+
+@pytest.mark.parametrize(("source", "target"), [("new", "old"), ("old", "new")])
+async def test_messages_values_and_heartbeats_cross(sites, source, target):
+    clients, urls = sites
+    here, there = clients[source], clients[target]
+    payloads = [b"first", Random(1).randbytes(3_000_000), b"last"]
+    value = Random(2).randbytes(500_000)
+    async with await here.create_producer("prices") as producer:
+        await producer.send(value, partition_key="apple")
+    await here.admin.topics.compact("prices")
+    await join(clients, urls, source)
+    await here.admin.policies.set({"retention_minutes": -1}, namespace=NAMESPACE)
+    async with await here.create_producer("images") as producer:
+        for payload in payloads:
+            await producer.send(payload)
+
+    async def is_complete(topic: str, time_ms: int) -> bool:
+        [link] = (await here.admin.topics.stats(topic)).replication
+        origins = link.connected and (await there.admin.topics.stats(topic)).origins
+        is_compared = link.values_status in ("", "COMPARED")
+        return is_compared and any(one.complete_until_ms > time_ms for one in origins or ())
+
+    for topic in ("images", "prices", "images"):
+        now_ms = time.time_ns() // 1_000_000
+        await eventually(lambda: is_complete(topic, now_ms), timeout_s=90)  # noqa: B023
+
+    async with await there.create_reader("images", InitialPosition.Earliest) as reader:
+        assert [(await reader.read_next(30_000)).data for _ in payloads] == payloads
+    async with await there.create_table_view("prices") as prices:
+        assert dict(prices) == {"apple": value}
