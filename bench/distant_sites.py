@@ -16,7 +16,7 @@ from typing import Final
 from bench.magnetar_rows import in_loop
 from bench.peers.servers.magnetar import unpack_last_release
 from bench.percentiles import Figures
-from magnetar import Client
+from magnetar import Client, MessageId
 from magnetar.concurrency.together import for_each
 from server.local.commands import magnetar, tree_environment
 from server.local.ports import LOOPBACK
@@ -196,7 +196,7 @@ async def _catch_up(sites: _Sites, backlog_bytes: int) -> Figures:
     quiet_trips = []
     grant_trips = []
     producer = await sites.east.create_producer(QUIET)
-    reader = await sites.west.create_reader(QUIET)
+    reader = await sites.west.create_reader(QUIET, MessageId.latest)
     while roles and not await has_carried(before_bytes + backlog_bytes * 9 // 10):
         sent_s = time.monotonic()
         await producer.send(b"alarm")
