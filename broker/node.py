@@ -299,7 +299,7 @@ class BrokerNode:
                 self._store,
                 self.broker.parts.metadata_cache,
                 self.broker.peers,
-                self._peer_links.transport,
+                self._peer_links.bulk_transport,
                 self._clock,
                 self.broker.parts.site.level,
                 self.broker.parts.events,

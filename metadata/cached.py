@@ -59,6 +59,7 @@ class CachedStore:
         self._nodes: dict[str, _Node] = {}
         self._size_bytes = 0
         self._changes = Counter[str]()
+        self._callbacks: list[Callable[[], None]] = []
         self._calls = SharedCalls[object, Any]()
         self._reading = asyncio.Semaphore(READS_AT_ONCE)
         self._stop_following = store.on_session(self._session_changed)
@@ -78,6 +79,11 @@ class CachedStore:
     def changes(self, *folders: str) -> int:
         """Return a number that grows when a result from these top-level folders may be outdated."""
         return sum(self._changes[_top(folder)] for folder in ("/", *folders))
+
+    def on_change(self, callback: Callable[[], None]) -> Cancel:
+        """Call `callback` whenever a cached result becomes outdated, in any folder."""
+        self._callbacks.append(callback)
+        return partial(self._callbacks.remove, callback)
 
     async def decoded(self, path: str, decode: Callable[[bytes], _Value]) -> _Value:
         """Return a node's decoded value, which is cached too. Raises NotFound."""
@@ -177,6 +183,8 @@ class CachedStore:
             self._size_bytes -= node.size_bytes
             self._changes[_top(node.path)] += 1
             node.unwatch()
+            for callback in self._callbacks:
+                callback()
 
     # -- MetadataStore -------------------------------------------------------------------------
 

@@ -286,6 +286,11 @@ def clusters_in(setting: Stamped | None) -> tuple[str, ...]:
     return cluster_names(setting.value.strip('"'))
 
 
+def path_of(name: str) -> str:
+    """Return the metadata path of a tenant's, namespace's or topic's settings."""
+    return _place(name)[0]
+
+
 def _place(name: str) -> tuple[str, dict[str, Any]]:
     """Return the metadata path of a tenant's, namespace's or topic's settings, and the fields for a
     new, empty record at that path.

@@ -65,6 +65,7 @@ _ENTRIES: Final = (
             "cluster.diagnose",
             "cluster.get",
             "cluster.metrics",
+            "clusters.exchange_settings",  # It then needs clusters.share_settings for each item.
             "definitions.export",  # It then authorizes each item.
             "definitions.import",  # It then authorizes each item.
             "devices.list",  # It lists only the topics that allow devices.get.

@@ -71,6 +71,10 @@ class PeerLinks:
         """
         return AnyBroker(self.connections(name))
 
+    def bulk_transport(self, name: str) -> AnyBroker:
+        """Return a `transport` for calls that may need more than `CALL_S` on a slow link."""
+        return AnyBroker(self.connections(name), is_bulk=True)
+
     async def close(self) -> None:
         await asyncio.gather(*self._closing, *(one.close() for _, one in self._open.values()))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import AsyncExitStack
+from functools import partial
 from random import Random
 
 import pytest
@@ -67,3 +68,31 @@ async def test_messages_values_and_heartbeats_cross(sites, source, target):
         assert [(await reader.read_next(30_000)).data for _ in payloads] == payloads
     async with await there.create_table_view("prices") as prices:
         assert dict(prices) == {"apple": value}
+
+
+@pytest.mark.parametrize("asked", ["new", "old"])
+async def test_settings_cross_and_the_sites_fail_over_and_back(sites, asked):
+    clients, urls = sites
+    ttl = {"message_ttl_ms": 3_600_000}
+    await join(clients, urls, "new")
+
+    async def waiting(target: str) -> str:
+        return (await clients[asked].admin.clusters.failover(NAMESPACE, target)).waiting
+
+    for source, target in (("new", "old"), ("old", "new")):
+        here = clients[source]
+        there = clients[target]
+        await here.admin.policies.set(ttl, topic=source)
+        await here.admin.topics.create(source)
+        await here.admin.subscriptions.create(source, "s")
+        grants = await here.admin.permissions.grant(source, ["produce"], namespace=NAMESPACE)
+        async with await here.create_producer(source) as producer:
+            await producer.send(b"x")
+        await eventually(partial(there.admin.policies.get, topic=source), ttl)
+        await eventually(partial(there.admin.permissions.list, namespace=NAMESPACE), grants)
+
+        await eventually(partial(waiting, target), "", timeout_s=90)
+
+        async with await there.create_producer(source) as producer:
+            await producer.send(b"y")
+        assert (await here.admin.topics.stats(source)).standby

@@ -38,6 +38,8 @@ Modules, in reading order:
 - `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
 - `store_check`: checks a broker's object store for a diagnosis
 - `failover`, `backlog_comparison`, `access_comparison`: make another cluster the active one
+- `failover_statistics`: reads the statistics for that, here and at peers
+- `sharing_rights`: authorizes each name in a batch of settings from a peer
 - `groups`: Kafka's consumer groups and share groups
 - `queues`: exchanges, queues and bindings
 - `definitions`: imports and exports RabbitMQ's definitions

@@ -54,6 +54,7 @@ from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.routing import Routing
 from broker.service.administration.schemas import SchemaAdministration
 from broker.service.administration.search.topic_search import TopicSearch
+from broker.service.administration.sharing_rights import SharingRights
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.administration.trace.routed import RoutedTrace
@@ -147,7 +148,7 @@ def administration_of(
         store,
         broker.parts.metadata_cache,
         broker.peers,
-        links.transport,
+        links.bulk_transport,
         clock,
         broker.parts.site.level,
         broker.parts.events,
@@ -202,7 +203,8 @@ def administration_of(
         backlogs=BacklogListing(broker, routing),
         clusters=ClusterAdministration(store),
         sharing=sharing,
-        failover=Failover(broker, tenants, users, topics.topics, sharing, links.transport),
+        sharing_rights=SharingRights(broker.access),
+        failover=Failover(broker, tenants, users, topics.topics, sharing, links.bulk_transport),
         unclaimed=UnclaimedAdministration(
             store,
             broker.ledgers,

@@ -9,7 +9,6 @@ The state is stored in two namespace policies, so any broker of any cluster can 
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
@@ -17,23 +16,21 @@ from typing import Final
 from broker.peers.sharing import Sharing
 from broker.service.administration.access_comparison import AccessComparison
 from broker.service.administration.backlog_comparison import missing_backlogs
+from broker.service.administration.failover_statistics import FailoverStatistics
 from broker.service.administration.routed import RoutedTopics
 from broker.service.broker import Broker
 from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
 from broker.topic.replication.replicator import connecting_to, values_gap
 from broker.topic.replication.value_replicator import COMPARING, UNSUPPORTED
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
-from magnetar.admin.topics import Topics
 from magnetar.admin.transport import Transport
 from magnetar.cluster_names import cluster_names
-from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
-from magnetar.topic import TopicName
+from magnetar.errors import InvalidArgument, MagnetarError
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import POLICY
 from tenants.users import UserAdministration
 
 MAX_GAPS: Final = 100
-MAX_CONCURRENT_TOPICS: Final = 64
 ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
 
 
@@ -51,11 +48,9 @@ class Failover:
     ) -> None:
         self._clock = broker.clock
         self._peers = broker.peers
-        self._resolver = broker.resolver
         self._tenants = tenants
-        self._topics = topics
         self._sharing = sharing
-        self._transport = transport
+        self.statistics = FailoverStatistics(broker, topics, transport)
         self._access = AccessComparison(broker.peers, users, sharing, transport)
 
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
@@ -64,7 +59,7 @@ class Failover:
         Raises InvalidArgument or ResourceNotFound.
         """
         sources, _, _ = await self._state(namespace, target)
-        await self._share(namespace, [target], target)
+        await self._share(namespace, [target], target, topics=True)
         gaps: list[str] = []
         behind: list[str] = []
         if force:
@@ -91,7 +86,7 @@ class Failover:
         Return a description of the remaining replication work, or "" once the source clusters have
         replicated everything.
         """
-        await self._share(namespace, sources, target)
+        await self._share(namespace, sources, target, topics=True)
         _, active, _ = await self._state(namespace, target)
         if active != target:
             for source in sources:
@@ -192,11 +187,13 @@ class Failover:
             },
         )
 
-    async def _share(self, namespace: str, clusters: Sequence[str], target: str) -> None:
+    async def _share(
+        self, namespace: str, clusters: Sequence[str], target: str, *, topics: bool = False
+    ) -> None:
         for cluster in clusters:
             try:
                 if cluster != self._peers.own_name:
-                    await self._sharing.share(cluster, *_parts(namespace))
+                    await self._sharing.share(cluster, *_parts(namespace), topics=topics)
             except MagnetarError as error:
                 advice = (
                     "" if cluster == target else (f"; if {cluster} is lost, fail over with --force")
@@ -245,35 +242,7 @@ class Failover:
         return f"{topic} in {cluster} has acknowledgements of {name!r} left for {peer}"
 
     async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
-        """Fetch from one cluster the statistics of the namespace's topics and partitions.
-
-        Only topics that are replicated between `cluster` and `target` are included.
-        """
-        topics = (
-            self._topics if cluster == self._peers.own_name else Topics(self._transport(cluster))
-        )
-
-        async def of_topic(name: TopicName) -> Sequence[TopicStats]:
-            clusters = (await self._resolver.resolve(name)).clusters
-            if not name.persistent or len(clusters) < 2 or not {cluster, target} <= {*clusters}:
-                return ()
-            try:
-                stats = await topics.stats(name.full)
-            except TopicNotFound:
-                return ()
-            return stats.partitions or (stats,)
-
-        found: list[TopicStats] = []
-        page = ""
-        while True:
-            listed = await topics.list(
-                namespace, page_size=MAX_CONCURRENT_TOPICS, page=page, include_internal=True
-            )
-            names = (TopicName.parse(one.name) for one in listed.topics)
-            for parts in await asyncio.gather(*map(of_topic, names)):
-                found += parts
-            if not (page := listed.next_page):
-                return found
+        return await self.statistics.fetch(cluster, namespace, target)
 
 
 def _parts(namespace: str) -> tuple[str, str]:

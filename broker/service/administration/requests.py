@@ -42,6 +42,7 @@ from broker.service.administration.resources.services import ResourceServices
 from broker.service.administration.routed import RoutedAdministration
 from broker.service.administration.schemas import SchemaAdministration
 from broker.service.administration.search.topic_search import TopicSearch
+from broker.service.administration.sharing_rights import SharingRights
 from broker.service.administration.subscribing import Subscribing
 from broker.service.administration.tenant_limits import AdministeredLimits
 from broker.service.administration.trace.routed import RoutedTrace
@@ -90,6 +91,7 @@ class AdministrationApi:
     members: ClusterMembers
     clusters: ClusterAdministration
     sharing: Sharing
+    sharing_rights: SharingRights
     failover: Failover
     unclaimed: UnclaimedAdministration
     backups: BackupAdministration

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from functools import partial
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -16,6 +16,10 @@ from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception
 
+BULK_REPLY_S: Final = 600.0
+SLOWEST_RATE_BYTES: Final = 8 << 10
+"""The bytes per second of the slowest link that a bulk call has to cross."""
+
 
 class AnyBroker:
     """A `Transport` that tries each broker in turn. It starts with the broker that responded last.
@@ -24,9 +28,15 @@ class AnyBroker:
 
     If the service URL lists several clusters, calls go to the cluster that the client currently
     uses for `namespace`. Without a namespace, they go to the first cluster.
+
+    With `is_bulk`, the operation timeout limits only the attempts to reach a broker. A repeatable
+    call then waits for as long as the broker responds to probes, since its bytes may need longer.
     """
 
-    def __init__(self, connections: Connections, namespace: str = "") -> None:
+    def __init__(
+        self, connections: Connections, namespace: str = "", *, is_bulk: bool = False
+    ) -> None:
+        self._is_bulk = is_bulk
         self._connections = connections
         self._namespace = namespace
         self._next_seed = 0
@@ -76,12 +86,18 @@ class AnyBroker:
                     await connections.reconnect_if_lost(channel, address)
                     may_repeat = False
                 timeout_s = attempts.limit_s(connections.settings.operation_timeout_s)
+                sending_s = 0.0
+                if self._is_bulk and may_repeat:
+                    timeout_s = BULK_REPLY_S
+                    sending_s = len(frame) / SLOWEST_RATE_BYTES  # a probe waits behind the request
                 reply = connections.call_on(
                     channel, address, f"/{SERVICE}/{method}", frame, timeout_s
                 )
                 if may_repeat:
                     reply = connections.unless_frozen(
-                        address, reply=reply, responds=partial(responds, channel)
+                        address,
+                        reply=reply,
+                        responds=lambda within_s: responds(channel, within_s + sending_s),
                     )
                 response = await reply
         except (LinkLost, OperationTimeout) as error:

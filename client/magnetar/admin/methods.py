@@ -25,7 +25,7 @@ class Audit(Enum):
     """Whether a call gets an entry of its own in the audit log.
 
     Reads and publishes get none. Nor do the steps that brokers send each other for a lookup, a
-    commit, or a call that is already audited. ShareSettings logs its changes itself.
+    commit, or a call that is already audited. Shared settings are logged when they are merged.
     """
 
     YES = auto()
@@ -64,6 +64,10 @@ METHODS: Final[Mapping[str, Method]] = {
     "DeleteCluster": Method("clusters.change", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "Failover": Method("clusters.failover", Effect.IDEMPOTENT, Audit.YES, Lists.SHORT),
     "ShareSettings": Method("clusters.share_settings", Effect.IDEMPOTENT, Audit.NO, Lists.LONG),
+    "ExchangeSettings": Method(
+        "clusters.exchange_settings", Effect.IDEMPOTENT, Audit.NO, Lists.LONG
+    ),
+    "GetFailoverStats": Method("topics.replicate", Effect.READ, Audit.NO, Lists.SHORT),
     "CreateTenant": Method("tenants.create", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "ListTenants": Method("tenants.list", Effect.READ, Audit.NO, Lists.SHORT),
     "GetTenant": Method("tenants.get", Effect.READ, Audit.NO, Lists.SHORT),

@@ -32,11 +32,11 @@ _DIGITS: Final = re.compile(r"\d+")
 
 
 @contextmanager
-def connected(url: str) -> Iterator[Client]:
+def connected(url: str, *, timeout_s: float | None = None) -> Iterator[Client]:
     """Yield a client, and add a "did you mean" hint to any TopicNotFound error."""
     from magnetar.sync import Client
 
-    with Client(url, operation_timeout_seconds=TIMEOUT_S) as client:
+    with Client(url, operation_timeout_seconds=timeout_s or TIMEOUT_S) as client:
         try:
             yield client
         except TopicNotFound as error:

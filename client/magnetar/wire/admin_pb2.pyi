@@ -464,6 +464,169 @@ class ShareSettingsReply(_message.Message):
 Global___ShareSettingsReply: _TypeAlias = ShareSettingsReply  # noqa: Y015
 
 @_typing.final
+class NamedSettings(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    SETTINGS_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """A tenant, a tenant/namespace, or a topic's full name."""
+    @_builtins.property
+    def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StampedSetting]: ...
+    @_builtins.property
+    def refusal(self) -> _broker_pb2.Error:
+        """Only in a reply."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        settings: _abc.Iterable[Global___StampedSetting] | None = ...,
+        refusal: _broker_pb2.Error | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["refusal", b"refusal"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "refusal", b"refusal", "settings", b"settings"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NamedSettings: _TypeAlias = NamedSettings  # noqa: Y015
+
+@_typing.final
+class ExchangeSettingsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FROM_CLUSTER_FIELD_NUMBER: _builtins.int
+    TO_CLUSTER_FIELD_NUMBER: _builtins.int
+    ITEMS_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    from_cluster: _builtins.str
+    to_cluster: _builtins.str
+    digest: _builtins.int
+    """The digest of all settings that the sender shares with the receiver. It asks for a comparison."""
+    namespace: _builtins.str
+    """If not empty, the digests cover only it, its tenant and its topics."""
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedSettings]: ...
+    def __init__(
+        self,
+        *,
+        from_cluster: _builtins.str = ...,
+        to_cluster: _builtins.str = ...,
+        items: _abc.Iterable[Global___NamedSettings] | None = ...,
+        digest: _builtins.int | None = ...,
+        namespace: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_digest", b"_digest", "digest", b"digest"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_digest", b"_digest", "digest", b"digest", "from_cluster", b"from_cluster", "items", b"items", "namespace", b"namespace", "to_cluster", b"to_cluster"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__digest: _TypeAlias = _typing.Literal["digest"]  # noqa: Y015
+    _WhichOneofArgType__digest: _TypeAlias = _typing.Literal["_digest", b"_digest"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__digest) -> _WhichOneofReturnType__digest | None: ...
+
+Global___ExchangeSettingsRequest: _TypeAlias = ExchangeSettingsRequest  # noqa: Y015
+
+@_typing.final
+class ExchangeSettingsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    ITEMS_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def items(self) -> _containers.RepeatedCompositeFieldContainer[Global___NamedSettings]:
+        """The refused items, and the merged settings that differ from those in the request."""
+
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The receiver's digest of each bucket of names, after the merge. Empty if `digest` matches."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        items: _abc.Iterable[Global___NamedSettings] | None = ...,
+        digests: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digests", b"digests", "error", b"error", "items", b"items"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExchangeSettingsReply: _TypeAlias = ExchangeSettingsReply  # noqa: Y015
+
+@_typing.final
+class FailoverStatsRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMESPACE_FIELD_NUMBER: _builtins.int
+    CLUSTERS_FIELD_NUMBER: _builtins.int
+    PAGE_FIELD_NUMBER: _builtins.int
+    namespace: _builtins.str
+    page: _builtins.str
+    """The next_page of the previous reply. Empty means the first page."""
+    @_builtins.property
+    def clusters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only topics that are replicated to all of them are read."""
+
+    def __init__(
+        self,
+        *,
+        namespace: _builtins.str = ...,
+        clusters: _abc.Iterable[_builtins.str] | None = ...,
+        page: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clusters", b"clusters", "namespace", b"namespace", "page", b"page"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverStatsRequest: _TypeAlias = FailoverStatsRequest  # noqa: Y015
+
+@_typing.final
+class FailoverStatsReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
+    OTHER_TOPICS_FIELD_NUMBER: _builtins.int
+    NEXT_PAGE_FIELD_NUMBER: _builtins.int
+    next_page: _builtins.str
+    """Empty on the last page."""
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicStats]:
+        """Topics and partitions, with the fields that a failover reads."""
+
+    @_builtins.property
+    def other_topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The persistent topics that were not read."""
+
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        topics: _abc.Iterable[Global___TopicStats] | None = ...,
+        other_topics: _abc.Iterable[_builtins.str] | None = ...,
+        next_page: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "next_page", b"next_page", "other_topics", b"other_topics", "topics", b"topics"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FailoverStatsReply: _TypeAlias = FailoverStatsReply  # noqa: Y015
+
+@_typing.final
 class TenantInfo(_message.Message):
     """--- tenants and namespaces"""
 

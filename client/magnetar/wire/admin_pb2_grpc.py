@@ -69,6 +69,16 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.FromString,
                 _registered_method=True)
+        self.ExchangeSettings = channel.unary_unary(
+                '/magnetar.v1.Admin/ExchangeSettings',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsReply.FromString,
+                _registered_method=True)
+        self.GetFailoverStats = channel.unary_unary(
+                '/magnetar.v1.Admin/GetFailoverStats',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.FailoverStatsRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.FailoverStatsReply.FromString,
+                _registered_method=True)
         self.CreateTenant = channel.unary_unary(
                 '/magnetar.v1.Admin/CreateTenant',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.CreateTenantRequest.SerializeToString,
@@ -990,6 +1000,20 @@ class AdminServicer(object):
 
     def ShareSettings(self, request, context):
         """Between peers. Merges the settings of a tenant, namespace or topic, and returns the result.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ExchangeSettings(self, request, context):
+        """Between peers. Does what ShareSettings does for many names, and compares all other settings.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetFailoverStats(self, request, context):
+        """Between peers. Returns the statistics that a failover needs, for many topics at once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2160,6 +2184,16 @@ def add_AdminServicer_to_server(servicer, server):
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.SerializeToString,
             ),
+            'ExchangeSettings': grpc.unary_unary_rpc_method_handler(
+                    servicer.ExchangeSettings,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsReply.SerializeToString,
+            ),
+            'GetFailoverStats': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetFailoverStats,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.FailoverStatsRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.FailoverStatsReply.SerializeToString,
+            ),
             'CreateTenant': grpc.unary_unary_rpc_method_handler(
                     servicer.CreateTenant,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.CreateTenantRequest.FromString,
@@ -3225,6 +3259,60 @@ class Admin(object):
             '/magnetar.v1.Admin/ShareSettings',
             magnetar_dot_wire_dot_admin__pb2.ShareSettingsRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.ShareSettingsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ExchangeSettings(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/ExchangeSettings',
+            magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.ExchangeSettingsReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetFailoverStats(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/GetFailoverStats',
+            magnetar_dot_wire_dot_admin__pb2.FailoverStatsRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.FailoverStatsReply.FromString,
             options,
             channel_credentials,
             insecure,

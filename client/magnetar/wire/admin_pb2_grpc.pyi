@@ -46,6 +46,10 @@ class AdminStub:
     """Advances a failover without blocking. Repeat the call while the status has `waiting` set."""
     ShareSettings: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ShareSettingsRequest, _admin_pb2.ShareSettingsReply]
     """Between peers. Merges the settings of a tenant, namespace or topic, and returns the result."""
+    ExchangeSettings: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExchangeSettingsRequest, _admin_pb2.ExchangeSettingsReply]
+    """Between peers. Does what ShareSettings does for many names, and compares all other settings."""
+    GetFailoverStats: _grpc.UnaryUnaryMultiCallable[_admin_pb2.FailoverStatsRequest, _admin_pb2.FailoverStatsReply]
+    """Between peers. Returns the statistics that a failover needs, for many topics at once."""
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]
     ListTenants: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]
     GetTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]
@@ -316,6 +320,10 @@ class AdminAsyncStub(AdminStub):
     """Advances a failover without blocking. Repeat the call while the status has `waiting` set."""
     ShareSettings: _aio.UnaryUnaryMultiCallable[_admin_pb2.ShareSettingsRequest, _admin_pb2.ShareSettingsReply]  # type: ignore[assignment]
     """Between peers. Merges the settings of a tenant, namespace or topic, and returns the result."""
+    ExchangeSettings: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExchangeSettingsRequest, _admin_pb2.ExchangeSettingsReply]  # type: ignore[assignment]
+    """Between peers. Does what ShareSettings does for many names, and compares all other settings."""
+    GetFailoverStats: _aio.UnaryUnaryMultiCallable[_admin_pb2.FailoverStatsRequest, _admin_pb2.FailoverStatsReply]  # type: ignore[assignment]
+    """Between peers. Returns the statistics that a failover needs, for many topics at once."""
     CreateTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     ListTenants: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
@@ -625,6 +633,22 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.ShareSettingsReply, _abc.Awaitable[_admin_pb2.ShareSettingsReply]]:
         """Between peers. Merges the settings of a tenant, namespace or topic, and returns the result."""
+
+    @_abc_1.abstractmethod
+    def ExchangeSettings(
+        self,
+        request: _admin_pb2.ExchangeSettingsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.ExchangeSettingsReply, _abc.Awaitable[_admin_pb2.ExchangeSettingsReply]]:
+        """Between peers. Does what ShareSettings does for many names, and compares all other settings."""
+
+    @_abc_1.abstractmethod
+    def GetFailoverStats(
+        self,
+        request: _admin_pb2.FailoverStatsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.FailoverStatsReply, _abc.Awaitable[_admin_pb2.FailoverStatsReply]]:
+        """Between peers. Returns the statistics that a failover needs, for many topics at once."""
 
     @_abc_1.abstractmethod
     def CreateTenant(

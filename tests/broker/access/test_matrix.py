@@ -37,7 +37,7 @@ ALLOWED = {
     ROLES[1:]: """
         groups.list
         cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
-        definitions.export queues.list
+        definitions.export queues.list clusters.exchange_settings
         transactions.list
         devices.list retained.read retained.delete""",
     ("app", "reader", "boss", "root"): """

@@ -118,7 +118,7 @@ def test_a_replication_role_needs_a_tenant(text, monkeypatch) -> None:
 async def both(monkeypatch):
     """Two sites at which the role `peer` may replicate the tenant `shop`; east is active."""
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
-    monkeypatch.setattr("broker.peers.sharing.INTERVAL_S", 0.02)
+    monkeypatch.setattr("broker.peers.rounds.INTERVAL_S", 0.02)
     async with AsyncExitStack() as stack:
         enter, found = stack.enter_async_context, []
         for name in ("east", "west"):
@@ -193,6 +193,19 @@ async def test_a_replication_role_has_no_other_rights(both) -> None:
                 await invoke(
                     peer.admin.clusters._transport, "ShareSettings", request, pb.ShareSettingsReply
                 )
+        transport = peer.admin.clusters._transport
+        request = pb.ExchangeSettingsRequest(from_cluster="east", to_cluster="west")
+        for name in ("public/default", "persistent://public/default/t", "shop"):
+            request.items.add(name=name)
+        reply = await invoke(transport, "ExchangeSettings", request, pb.ExchangeSettingsReply)
+        assert {one.name: "superusers" in one.refusal.message for one in reply.items} == {
+            one.name: one.name != "shop" for one in request.items
+        }
+    async with client(west.node, "app") as other:
+        request = pb.ExchangeSettingsRequest(from_cluster="east", to_cluster="west", digest=1)
+        transport = other.admin.clusters._transport
+        reply = await invoke(transport, "ExchangeSettings", request, pb.ExchangeSettingsReply)
+        assert set(reply.digests) == {0}
     with pytest.raises(NotPermitted, match="--replication-role boss=shop"):
         await west.node.broker.replicate(
             Principal("east", "boss"), SimpleNamespace(topic=ORDERS), None

@@ -2,33 +2,21 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from itertools import permutations
 from unittest.mock import patch
 
-from broker.peers import sharing
+from broker.peers import rounds
 from magnetar import Client, InitialPosition
 from tests.support.cluster import InProcessCluster
-
-ROUNDS_PER_REPETITION = 15
 
 
 @contextmanager
 def prompt_sharing():
-    """Send changed settings to peers at once, but repeat unchanged ones only now and then."""
-    due = sharing._Peer.due
-    rounds = Counter()
-
-    def due_unless_repeated(peer):
-        rounds[id(peer)] += 1
-        if peer.sent == peer.offers and rounds[id(peer)] % ROUNDS_PER_REPETITION:
-            return {}
-        return due(peer)
-
+    """Find new peers and repeat failed calls at once, and compare the settings often."""
     with (
-        patch.object(sharing, "INTERVAL_S", 0.02),
-        patch.object(sharing._Peer, "due", due_unless_repeated),
+        patch.object(rounds, "INTERVAL_S", 0.02),
+        patch.object(rounds, "COMPARISON_INTERVAL_S", 0.3),
     ):
         yield
 

@@ -1,49 +1,124 @@
-"""The cost of the rounds in which clusters share their settings."""
+"""The cost of the rounds in which clusters share their settings, and what goes first."""
 
 from __future__ import annotations
 
-from broker.peers.sharing import REPEATED_PER_ROUND, Sharing, _Peer
-from tenants.shared_settings import Stamped
+import asyncio
+from functools import partial
+
+import pytest
+
+from broker.peers import rounds, settings_calls
+from magnetar.errors import NotSupported
+from metadata.tenants import PolicyRepository
+from tests.broker.peers.calls import PeerCalls
 from tests.broker.peers.sites import sites
 from tests.metadata.reads import recorded_reads
 from tests.support.waiting import eventually
 
 BOTH = {"replication_clusters": "east,west"}
+SHOP = {"namespace": "public/shop"}
+TTL = {"message_ttl_ms": 5}
 
 
-async def test_rounds_without_changes_read_no_settings_at_either_site(monkeypatch):
-    rounds = []
-    exchange = Sharing._exchange
+@pytest.fixture
+def calls(monkeypatch):
+    return PeerCalls(monkeypatch)
 
-    async def counted(sharing, peer, offers, **options):
-        await exchange(sharing, peer, offers, **options)
-        if offers:
-            rounds.append(peer)
 
-    async def three_rounds():
-        rounds.clear()
-        await eventually(lambda: min(rounds.count("east"), rounds.count("west")) >= 3)
+async def create_shop(site, topics: int) -> list[str]:
+    """Give topics their own policies, and only then replicate their namespace."""
+    names = [f"persistent://public/shop/t{number}" for number in range(topics)]
+    await site.admin.namespaces.create("public/shop")
+    for name in names:
+        await site.admin.policies.set(TTL, topic=name)
+    await site.admin.policies.set(BOTH, **SHOP)
+    return names
 
-    monkeypatch.setattr(Sharing, "_exchange", counted)
+
+async def has_policies(site, names) -> bool:
+    return await PolicyRepository(site.node._store).topics("public", "shop") == sorted(names)
+
+
+async def until_idle(calls) -> None:
+    """Wait until the last two calls of each site have carried no settings."""
+    calls.made.clear()
+    await eventually(lambda: len(calls.made) >= 4 and not any(x.names for x in calls.made[-4:]))
+
+
+@pytest.mark.extended
+async def test_idle_rounds_read_no_settings_and_send_one_digest(calls):
     async with sites("east", "west") as (east, west):
-        await east.admin.namespaces.create("public/shared", BOTH)
-        await eventually(lambda: west.admin.policies.get(namespace="public/shared"), BOTH)
-        await three_rounds()
+        names = await create_shop(east, topics=40)
+        await east.admin.namespaces.create("public/single", TTL)
+        await east.admin.policies.set(BOTH, topic="public/single/t")
+        await eventually(lambda: has_policies(west, names))
+        await until_idle(calls)
         for site in (east, west):
             await site.node.broker.inventory.settle()
             await site.node.broker.parts.replication_scanner.scan()
         reads = [recorded_reads(site.node._store) for site in (east, west)]
 
-        await three_rounds()
+        await until_idle(calls)
 
         folders = ("/tenants", "/policies", "/deleted")
         assert [path for some in reads for path in some if path.startswith(folders)] == []
+        assert max(call.request.ByteSize() for call in calls.made) < 32
 
 
-def test_a_round_has_the_changes_after_their_parents_and_a_few_other_settings():
-    others = [f"tenant-{number}" for number in range(3 * REPEATED_PER_ROUND)]
-    changed = ["acme", "acme/shop", "persistent://acme/shop/orders"]
-    sent = {name: [] for name in (*others, *changed)}
-    peer = _Peer(offers=sent | {changed[-1]: [Stamped(1, "east", "key", "1")]}, sent=sent)
+@pytest.mark.extended
+async def test_the_settings_of_many_topics_cross_in_few_calls(calls):
+    async with sites("east", "west") as (east, west):
+        names = await create_shop(east, topics=100)
+        await eventually(lambda: has_policies(west, names))
 
-    assert [*peer.due()] == [*others[:REPEATED_PER_ROUND], *changed]
+    sent = [call for call in calls.made if call.names and call.request.from_cluster == "east"]
+    assert 1 <= len(sent) <= 3
+
+
+@pytest.mark.extended
+async def test_a_revocation_passes_a_repair_that_is_stuck_in_its_first_batch(calls, monkeypatch):
+    monkeypatch.setattr(settings_calls, "FIRST_BATCH_BYTES", 1_000)
+    monkeypatch.setattr(settings_calls, "MAX_BATCH_BYTES", 1_000)
+    is_stuck = asyncio.Event()
+    goes_on = asyncio.Event()
+
+    async def hold_topics(call):
+        if any("://" in name for name in call.names):
+            is_stuck.set()
+            await goes_on.wait()
+
+    async with sites("east", "west") as (east, west):
+        names = await create_shop(east, topics=40)
+        grants = await east.admin.permissions.grant("leaver", ["produce"], **SHOP)
+        await eventually(lambda: west.admin.permissions.list(**SHOP), grants)
+        await eventually(lambda: has_policies(west, names))
+        calls.before = hold_topics
+        for name in names:
+            await PolicyRepository(west.node._store).delete_topic(name)
+        await eventually(is_stuck.is_set)
+        rounds.INTERVAL_S = 3_600  # `sites` restores it
+        await east.admin.policies.set(TTL, **SHOP)  # ends the wait with the former interval
+        await eventually(lambda: west.admin.policies.get(**SHOP), BOTH | TTL)
+
+        await east.admin.permissions.revoke("leaver", **SHOP)
+
+        await eventually(lambda: west.admin.permissions.list(**SHOP), ())
+        goes_on.set()
+        await eventually(lambda: has_policies(west, names))
+        assert max(call.request.ByteSize() for call in calls.made) < 1_100
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_a_peer_that_loses_the_same_settings_twice_is_repaired(calls, is_older):
+    async def lack_the_call(call):
+        if is_older and call.method == "ExchangeSettings":
+            raise NotSupported("it lacks this call")
+
+    calls.before = lack_the_call
+    async with sites("east", "west") as (east, west):
+        names = await create_shop(east, topics=40)
+        for _ in range(2):
+            await eventually(partial(has_policies, west, names))
+            await PolicyRepository(west.node._store).delete_topic(names[-1])
+        await eventually(lambda: west.admin.policies.get(topic=names[-1]), TTL)

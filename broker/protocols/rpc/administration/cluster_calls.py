@@ -12,11 +12,22 @@ class ClusterCalls:
         self._clusters = administration.clusters
         self._failover = administration.failover
         self._sharing = administration.sharing
+        self._rights = administration.sharing_rights
 
     async def ShareSettings(
         self, request: pb.ShareSettingsRequest, reply: pb.ShareSettingsReply
     ) -> None:
         await self._sharing.respond(request, reply)
+
+    async def ExchangeSettings(
+        self, request: pb.ExchangeSettingsRequest, reply: pb.ExchangeSettingsReply
+    ) -> None:
+        await self._sharing.respond_to_many(request, reply, self._rights)
+
+    async def GetFailoverStats(
+        self, request: pb.FailoverStatsRequest, reply: pb.FailoverStatsReply
+    ) -> None:
+        await self._failover.statistics.respond(request, reply)
 
     async def ListClusters(self, _: pb.ListClustersRequest, reply: pb.ClustersReply) -> None:
         for one in await self._clusters.list():

@@ -21,6 +21,6 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `topic_report`: prints statistics as text.
 - `events`: the history of this cluster.
 - `cluster`: the brokers and bookies of this cluster.
-- `clusters`: peer clusters and failover.
+- `clusters`: peer clusters and failover. `failover_steps` repeats the steps of one.
 - `ledgers`: ledgers that are missing from the metadata after a backup was restored.
 """

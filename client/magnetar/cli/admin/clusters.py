@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-import time
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 import typer
 
 from magnetar.admin.topic_values import FailoverStatus
 from magnetar.cli.admin.arguments import Namespace, Yes, administration, confirm
+from magnetar.cli.admin.failover_steps import FailoverSteps
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.token import token_in
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, plain, report_result, table, when
 from magnetar.cluster_names import DEFAULT_CLUSTER
-from magnetar.errors import OperationTimeout
-
-STEP_S: Final = 0.2
 
 app = typer.Typer(
     help="Manage peer clusters and failover.", no_args_is_help=True, rich_markup_mode=None
@@ -168,17 +165,8 @@ def failover(
     magnetar admin subscriptions replicate shop/eu/orders billing
     magnetar admin clusters failover shop/eu --to west
     """
-    deadline_s, shown = time.monotonic() + wait_s, ""
     with administration(url) as admin:
-        while (status := admin.clusters.failover(namespace, to, force=force)).waiting:
-            if time.monotonic() >= deadline_s:
-                raise OperationTimeout(
-                    f"the failover is not finished ({status.waiting}); producers may be waiting for"
-                    " it; run the command again to keep waiting, or add --force to switch at once"
-                )
-            if status.waiting != shown:
-                typer.echo(f"waiting: {(shown := status.waiting)}", err=True)
-            time.sleep(STEP_S)
+        status = FailoverSteps(admin, url, namespace, to, force=force).run(wait_s)
     if output.structured:
         dump(output, status)
     else:
