@@ -1118,6 +1118,16 @@ CATALOG: tuple[Mutant, ...] = (
         workload="sites",
     ),
     _mutant(
+        "copy_of_lost_site_not_relayed",
+        "G9: a link does not compare again when a third cluster is unlisted",
+        (
+            "broker/topic/replication/suppliers.py",
+            "self._departures[cluster] += 1",
+            "pass",
+        ),
+        workload="sites",
+    ),
+    _mutant(
         "shared_ack_does_not_wait",
         "G5: an acknowledgement that arrives before its message is dropped",
         (

@@ -19,6 +19,7 @@ Modules, in reading order:
 - `routes`: decides which clusters' messages are sent to which peer
 - `replicator`: tracks what one peer has confirmed, and reopens failed links
 - `comparison`: finds the messages that a peer lacks when a link opens
+- `suppliers`: notices that a cluster no longer sends its messages, so that links compare again
 - `holdings`: the summary in which a peer reports which messages it has
 - `sender`: sends frames over one link
 - `pacing`: decides which of a broker's links to a peer sends next, and how much
@@ -36,7 +37,7 @@ Modules, in reading order:
 - `value_link`: carries a comparison, and stores its values
 - `own_ids`: keeps origin ids unique after a cluster is restored from a backup
 - `withdrawn_ids`: keeps what a restore cannot deliver from counting as held or acknowledged
-- `schedule_comparison`: gets the cancellations and moves that a restore has lost from a peer
+- `schedule_comparison`: gets the cancellations and moves that this cluster has missed from a peer
 - `link`: the interface for connecting to other clusters
 - `sdk_dialer`: implements that interface over gRPC
 """

@@ -7,13 +7,14 @@ duplicates.
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 
 from broker.topic.replication.holdings import Holdings
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
+from broker.topic.replication.suppliers import Suppliers
 from broker.topic.state.origin_map import (
     HERE,
     OriginLedger,
@@ -39,13 +40,16 @@ class Comparison:
     before opening the link. Otherwise, messages stored in between would look as if the peer had
     lost them.
 
-    `senders` are the clusters that currently replicate to this topic.
+    `departed` are the clusters that have stopped sending since the last comparison with this peer.
     """
 
-    def __init__(self, replica: Replica, route: Route, senders: Collection[str]) -> None:
+    def __init__(
+        self, replica: Replica, route: Route, suppliers: Suppliers, departed: Collection[str]
+    ) -> None:
         self._replica = replica
         self._route = route
-        self._senders = senders
+        self._suppliers = suppliers
+        self._departed = departed
         self._end = replica.end
 
     def cursor_after(self, reply: pb.ReplicateReply, first_kept: int) -> PeerCursor:
@@ -57,7 +61,9 @@ class Comparison:
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
         is_recreated = before.topic_created_ms not in (0, reply.topic_created_ms)
-        if is_recreated:  # it starts as a new peer (G3)
+        # A cursor that was taken over in a ring is valid only after a comparison.
+        is_taken_over = before.check is not None and not before.topic_created_ms
+        if is_recreated or (is_taken_over and not reply.HasField("holdings")):  # a new peer (G3)
             missed = ((0, key_after(before.confirmed.record)),)
             ordinal = first_kept if self._from_earliest else before.confirmed.ordinal
             cursor = replace(
@@ -124,14 +130,9 @@ class Comparison:
         The peer also gets its own lost messages back, unless it deleted their topic on purpose.
         `ended_ms` is the creation time of the last topic that the peer deleted on purpose.
         """
-        cluster, replica = cluster_of(origin), self._replica
-        if self._route.carries(origin) or cluster == HERE:
-            return False
-        if cluster == self._route.peer:
+        if cluster_of(origin) == self._route.peer:
             return created_ms_of(origin) > ended_ms
-        return cluster == replica.site.peers.own_name or not (
-            cluster in replica.topic.policies.clusters or cluster in self._senders
-        )
+        return is_unsupplied(origin, self._route, self._suppliers)
 
     def _refilled(
         self,
@@ -144,8 +145,8 @@ class Comparison:
     ) -> PeerCursor:
         """Return the cursor, rewound so that the messages that the peer lacks are sent again.
 
-        Lost messages that this topic no longer retains count as dropped. `is_first` means that the
-        two topics have not been compared before.
+        Those that this topic no longer retains count as dropped. `is_first` means that the two
+        topics have not been compared before.
         """
         state = self._replica.state
         # Messages that were not meant for the peer are absent too, so absence alone proves nothing.
@@ -164,11 +165,18 @@ class Comparison:
         )
         kept = [run.within(first_kept, run.end) for run in logged if run.end > first_kept]
         deleted = (run.within(check.counted_below, first_kept) for run in logged)
-        gone = 0 if is_first else sum(self._once_held(run, check) for run in deleted)
+        unmapped = [] if is_first else [*self._forgotten_and_lacking(check, held)]
+        gone = sum(run.length for run in unmapped)
+        if not is_first:
+            newest = held.watermarks
+            gone += sum(
+                max(self._once_held(run, check), self._never_sent(run, check, newest))
+                for run in deleted
+            )
         if lost or gone:
             _log.warning(
-                "%s: %s has lost messages, perhaps by a restore; %d are sent again, %d are no"
-                " longer stored here",
+                "%s: %s lacks messages, perhaps after a restore or the loss of a cluster; %d are"
+                " sent again, %d are no longer stored here",
                 self._replica.topic.name,
                 self._route.peer,
                 sum(run.length for run in kept),
@@ -178,7 +186,7 @@ class Comparison:
             check,
             counted_below=first_kept if gone else check.counted_below,
             sent=_still_held(check, held, lost),
-            origins=self._origins_to_relay(check, [*kept, *delayed]),
+            origins=self._origins_to_relay(check, [*kept, *delayed, *unmapped]),
         )
         if kept:
             check = replace(check, refill_below=self._replica.end.ordinal)
@@ -239,6 +247,43 @@ class Comparison:
         if cluster_of(run.ledger.origin) == self._route.peer:
             return run.length
         return Watermarks(check.sent).passed(run.ledger, run.number, run.length)
+
+    def _never_sent(self, run: Run, check: PeerCheck, newest: Watermarks) -> int:
+        """Return how many messages in the range `run` their cluster has left without sending.
+
+        That cluster has sent in order, so a message before the peer's `newest` was not meant for
+        the peer. Nor was one that this cluster has passed since it began to relay the origin.
+        """
+        origin = run.ledger.origin
+        is_new = origin not in check.origins or cluster_of(origin) in self._departed
+        if run.length <= 0 or not (is_new and is_unsupplied(origin, self._route, self._suppliers)):
+            return 0
+        return run.length - newest.passed(run.ledger, run.number, run.length)
+
+    def _forgotten_and_lacking(self, check: PeerCheck, held: Holdings) -> Iterator[Run]:
+        """Yield messages to relay that the origin map has forgotten, and that the peer lacks.
+
+        Only the last one of an origin is known, unless the peer has a part of the same ledger.
+        """
+        state = self._replica.state
+        for ledger, end in state.forgotten:
+            last = Run(0, 1, ledger, end - 1)
+            newest = dict(held.newest(ledger))
+            if (
+                ledger.origin not in check.origins
+                and (newest or not (check.start or check.counted_below))  # or the peer is newer
+                and self._never_sent(last, check, Watermarks(newest.items()))
+                and not state.listed(ledger, last.number, 1)
+                and not state.cancelled.has(ledger, last.number)
+            ):
+                first = last.number if ledger.scheduled else newest.get(ledger, last.number)
+                yield Run(0, end - first, ledger, first)
+
+
+def is_unsupplied(origin: str, route: Route, suppliers: Suppliers) -> bool:
+    """Return whether no cluster sends a third cluster's messages to the peer in the normal way."""
+    cluster = cluster_of(origin)
+    return not (route.carries(origin) or cluster in (HERE, route.peer) or cluster in suppliers)
 
 
 def _still_held(

@@ -16,6 +16,7 @@ from broker.topic.log.log_reader import LogReader
 from broker.topic.replication.link import TopicShape
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
+from broker.topic.state.origin_map import cluster_of
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
@@ -89,11 +90,13 @@ def shared_versions(replica: Replica, route: Route, mark: LayoutMark) -> Version
     """Return the versions of a mark that the peer does not get from a third cluster.
 
     A compacted topic keeps values from all epochs, so it also passes on the resizes of the peer
-    itself and of former clusters.
+    itself and of former clusters. Any topic passes on those of a cluster whose messages it relays.
     """
+    check = replica.state.cursors[route.peer].check
+    relayed = {*map(cluster_of, check.origins if check else ())} - {route.peer}
 
     def is_shared(name: str) -> bool:
-        if name == replica.site.peers.own_name or route.carries(name):
+        if name == replica.site.peers.own_name or route.carries(name) or name in relayed:
             return True
         return replica.is_compacted and (name == route.peer or not replica.lists(name))
 

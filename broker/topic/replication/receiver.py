@@ -24,6 +24,7 @@ from broker.topic.replication.schedule_comparison import PAGE_MESSAGES, delayed_
 from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
 from broker.topic.replication.shared_subscriptions import SharedSubscriptions
+from broker.topic.replication.suppliers import Suppliers
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import HERE, OriginLedger, cluster_of, place_of
 from broker.topic.state.replication_records import Received
@@ -93,6 +94,11 @@ class Receiver:
         self._records = self._stored_records = 0
         self._changed = Waiters()
         self.links: dict[str, _Inbound] = {}
+        self.suppliers = Suppliers(replica)
+        self._unstored: dict[str, tuple[int, int]] = {}
+        """For each peer whose link has ended, the numbers of appends that include its copies."""
+        self._refilling: set[str] = set()
+        """The peers that are sending the messages of an earlier topic of this cluster."""
 
     async def serve(self, opening: pb.OpenReplication, link: ReplicationLink) -> None:
         """Receive frames until the link fails, the peer opens another link, or the topic closes.
@@ -107,6 +113,7 @@ class Receiver:
             self.links[sender].ended.set()
         inbound = _Inbound(asyncio.Event(), replica.lists(sender), replica.accepts_groups)
         self.links[sender] = inbound
+        self._follow_suppliers()
         received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
         reply = pb.ReplicateReply(
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
@@ -122,12 +129,22 @@ class Receiver:
             await link.write(reply.SerializeToString())
             await until_first_ends(
                 self._read(sender, inbound, link, received),
-                self._confirm(link, received, may_be_empty=opening.accepts_empty_replies),
+                self._confirm(sender, link, received, may_be_empty=opening.accepts_empty_replies),
                 self._end(inbound.ended),
             )
         finally:
             if self.links.get(sender) is inbound:
                 del self.links[sender]
+            self._unstored[sender] = self._entries, self._records
+            self._follow_suppliers()
+
+    def _follow_suppliers(self) -> None:
+        self._unstored = {
+            sender: appends
+            for sender, appends in self._unstored.items()
+            if not self._has_stored(*appends)
+        }
+        self.suppliers.follow([*self.links, *self._unstored])
 
     def follow(self) -> None:
         """Close the links of peers that were added to or removed from `replication_clusters`.
@@ -135,6 +152,7 @@ class Receiver:
         That policy decides whether a peer's subscription updates are accepted, so the peer must
         start again on a new link. So must all peers once this cluster accepts consumer groups.
         """
+        self._follow_suppliers()
         for sender, inbound in self.links.items():
             if (
                 inbound.is_listed != self._replica.lists(sender)
@@ -149,6 +167,8 @@ class Receiver:
     def wake(self) -> None:
         """Resume reading from the links if there is now capacity for more messages."""
         self._changed.wake()
+        if self._unstored:
+            self._follow_suppliers()
 
     def close(self) -> None:
         for inbound in self.links.values():
@@ -328,7 +348,12 @@ class Receiver:
         return self._stored_entries >= entries and self._stored_records >= records
 
     async def _confirm(
-        self, link: ReplicationLink, received: asyncio.Queue[_ReceivedFrame], *, may_be_empty: bool
+        self,
+        sender: str,
+        link: ReplicationLink,
+        received: asyncio.Queue[_ReceivedFrame],
+        *,
+        may_be_empty: bool,
     ) -> None:
         confirmed = 0
         while True:
@@ -339,6 +364,7 @@ class Receiver:
             if frame.subscriptions or frame.complete_until_ms:
                 times = tuple(sorted(frame.complete_until_ms.items()))
                 await self._replica.record_durably(Received((), times))
+            self._follow_refill(sender, frame)
             confirmed += 1
             states = [await delayed_state(self._replica, span) for span in frame.describe_delayed]
             if states:  # a former owner must not answer
@@ -346,6 +372,22 @@ class Receiver:
             reply = pb.ReplicateReply(confirmed_frames=confirmed, delayed_states=states)
             is_heartbeat = may_be_empty and not (frame.copies or frame.subscriptions or states)
             await link.write(b"" if is_heartbeat else reply.SerializeToString())
+
+    def _follow_refill(self, sender: str, frame: pb.ReplicateRequest) -> None:
+        """Let the links compare again once a rebuilt cluster has its earlier messages back.
+
+        A third cluster may lack some of them, and no other cluster relays those of a listed one.
+        """
+        replica = self._replica
+        if len(replica.topic.policies.clusters) <= 2:
+            return
+        own_name = replica.site.peers.own_name
+        origins = {copy.origin for copy in frame.copies} - {replica.origin}
+        if own_name in map(cluster_of, origins):
+            self._refilling.add(sender)
+        if frame.complete_until_ms and sender in self._refilling:
+            self._refilling.remove(sender)
+            self.suppliers.note_departure(own_name)
 
 
 def replicate_request(frame: bytes) -> pb.ReplicateRequest:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
 
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.comparison import Comparison
+from broker.topic.replication.comparison import Comparison, is_unsupplied
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.replication.layout_order import shape_of
 from broker.topic.replication.link import OutboundLink
@@ -19,6 +19,7 @@ from broker.topic.replication.routes import Route
 from broker.topic.replication.schedule_comparison import ScheduleComparison
 from broker.topic.replication.selection import Selection
 from broker.topic.replication.sender import PendingFrame, Sender
+from broker.topic.replication.suppliers import Suppliers
 from broker.topic.replication.value_replicator import (
     COMPARING,
     FAILED,
@@ -86,17 +87,19 @@ class Replicator:
         self,
         replica: Replica,
         route: Route,
-        senders: Collection[str],
+        suppliers: Suppliers,
         values_changed: Callable[[], None],
     ) -> None:
         self._replica = replica
-        self._senders = senders
+        self._suppliers = suppliers
+        self._departures = suppliers.departures()
+        """The departures of other clusters that the last comparison has covered."""
         self._route = route
         self._peer = route.peer
         self._selection = Selection(replica, route)
         self.changes = CursorChanges(replica)
         self.values = ValueReplicator(replica, route, values_changed)
-        self._delayed = ScheduleComparison(replica, route.peer)
+        self._delayed = ScheduleComparison(replica, route.peer, suppliers)
         self.traffic = TrafficCounter(replica.clock.monotonic_s())
         self.sender: Sender | None = None
         self._backoff = Backoff(replica.site.random, max_s=replica.limits.retry_max_s)
@@ -122,6 +125,11 @@ class Replicator:
     @property
     def cursor(self) -> PeerCursor:
         return self._replica.state.cursors[self._peer]
+
+    @property
+    def departed(self) -> list[str]:
+        """The clusters whose messages are yet to be compared with the peer (G9)."""
+        return self._suppliers.departed_since(self._departures)
 
     def stop(self) -> None:
         self._task.cancel()
@@ -163,7 +171,8 @@ class Replicator:
         self._advance(Progress(await replica.first_ordinal()))
         await self._inspect_backlog()
         await self.check_missed()
-        comparison = Comparison(replica, self._route, self._senders)
+        comparison = Comparison(replica, self._route, self._suppliers, self.departed)
+        departures = self._suppliers.departures()
         began_ms = replica.clock.wall_ms()
         try:
             opened, reply = await self._open()
@@ -171,6 +180,7 @@ class Replicator:
             if not self._is_drained:
                 raise
             self.removed_at_peer_ms, self._problem = began_ms, ""
+            self._departures = departures
             self.values.disconnected(is_removed=True)
             return
         self.removed_at_peer_ms = 0
@@ -178,6 +188,7 @@ class Replicator:
         try:
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
+            self._departures = departures
             self._selection.peer_verifies = reply.HasField("holdings")
             self._selection.peer_formats = reply.entry_formats
             self._selection.ids_went_back = comparison.ids_went_back(reply)
@@ -191,6 +202,7 @@ class Replicator:
                 self.sender.run(),
                 self.values.run(),
                 self._delayed.run(self.sender.ask, peer_answers=reply.describes_delayed),
+                self._suppliers.until_departure(departures),
             )
         finally:
             self.sender = None
@@ -325,6 +337,10 @@ class Replicator:
         """Move the cursor past messages that are not for this peer, and find the backlog's age."""
         log = self._replica.log
         wanted = next((first for first, _ in self._backlog(log.end_ordinal)), log.end_ordinal)
+        for run in self._replica.state.log.between(self.cursor.confirmed.ordinal, wanted):
+            if is_unsupplied(run.ledger.origin, self._route, self._suppliers):
+                wanted = run.first  # retention must wait for the comparison
+                break
         self._advance(Progress(wanted))
         confirmed = self.cursor.confirmed
         if confirmed != self._dated:
@@ -412,10 +428,12 @@ class Replicator:
         waiting = sender.waiting if sender else self._problem or connecting_to(self._peer)
         if self._delayed.is_pending and not waiting:
             waiting = f"the restored delayed messages are being compared with {self._peer}"
+        if (departed := self.departed or self._delayed.departed) and not waiting:
+            waiting = f"the messages of {', '.join(departed)} are being compared with {self._peer}"
         if self._has_missed and not waiting:
             waiting = (
-                f"delayed messages from before {self._peer} was added or restored are sent only"
-                " when due"
+                f"delayed messages from before {self._peer} was added or restored, or from an"
+                " unlisted cluster, are sent only when due"
             )
         stats = ReplicationStats(
             self._peer,

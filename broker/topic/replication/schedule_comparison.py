@@ -1,4 +1,8 @@
-"""Asks a peer what became of the delayed messages that waited in a restored backup (G15)."""
+"""Asks a peer what became of the delayed messages that wait here.
+
+The peer may know of changes that a restore has lost (G15), or that a lost cluster sent only to the
+peer (G9).
+"""
 
 from __future__ import annotations
 
@@ -8,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
 from broker.topic.replication.replica import Replica
+from broker.topic.replication.suppliers import Suppliers
 from broker.topic.schedule.core import NOTHING, State
 from broker.topic.schedule.runs.due import Due
 from broker.topic.state.origin_map import key_of, place_of
@@ -18,6 +23,7 @@ from magnetar.entry import Origin, ScheduleMark, SchedulePlace
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.wire import broker_pb2 as pb
+from metadata.levels import COMPARED_SCHEDULES
 
 PAGE_MESSAGES: Final = 500
 
@@ -32,10 +38,22 @@ class _Waiting(NamedTuple):
     deliver_at_ms: int
 
 
-class ScheduleComparison:
-    """The comparison with one peer. Until it ends or times out, no delayed message is delivered."""
+class _Page(NamedTuple):
+    states: dict[_Waiting, pb.DelayedState]
+    end: ScheduleMark
+    is_last: bool
 
-    def __init__(self, replica: Replica, peer: str) -> None:
+
+class ScheduleComparison:
+    """The comparisons with one peer.
+
+    After a restore, no delayed message is delivered until the comparison ends or times out.
+    """
+
+    def __init__(self, replica: Replica, peer: str, suppliers: Suppliers) -> None:
+        self._suppliers = suppliers
+        self.departed: list[str] = []
+        """The clusters for whose changes the peer is being asked."""
         self._replica = replica
         self._peer = peer
         self._schedule = replica.topic.schedule
@@ -87,41 +105,90 @@ class ScheduleComparison:
             self._warn("it runs release 0.4 or earlier")
         self.is_pending = False
         self.release()
+        if peer_answers:
+            await self._compare_after_departures(ask)
         await asyncio.Event().wait()
 
     async def _compare(self, ask: Ask) -> None:
-        replica = self._replica
-        while page := await self._schedule.waiting(self._compared, PAGE_MESSAGES, _waiting):
-            spans = {
-                message: replica.span_of(run)
-                for _, message in page
-                if message.place.ledger_id < self._restored_below
-                and (run := replica.state.schedule.at(key_of(message.place)))
-            }
-            if spans:
-                states = await ask([*spans.values()])
-                if len(states) != len(spans):
-                    raise InvalidFrame(
-                        f"the peer described {len(states)} delayed messages instead of {len(spans)}"
-                    )
-                await self._apply(dict(zip(spans, states, strict=True)))
+        while page := await self._next_page(ask, self._compared, self._restored_below):
+            if page.states:
+                await self._apply(page.states, self._first_new_sequence)
                 if self._timer is not None:
                     self._timer.cancel()
                     self._start_timer()
-            self._compared = page[-1][0]
-            if len(page) < PAGE_MESSAGES:
+            self._compared = page.end
+            if page.is_last:
                 break
-            await yield_to_loop()
-        await replica.record_durably(ScheduleCompared(self._peer, self._restored_below))
+        await self._replica.record_durably(ScheduleCompared(self._peer, self._restored_below))
 
-    async def _apply(self, states: dict[_Waiting, pb.DelayedState]) -> None:
+    async def _compare_after_departures(self, ask: Ask) -> None:
+        """Compare once for each cluster that has stopped sending, and again if it was back."""
+        replica = self._replica
+        records = {
+            cluster: ScheduleCompared(f"{self._peer}/{cluster}", time_ms)
+            for cluster, time_ms in sorted(replica.state.complete_until_ms.items())
+            if cluster not in self._suppliers
+            and replica.state.schedules_compared.get(f"{self._peer}/{cluster}") != time_ms
+        }
+        if not (records and replica.is_listed and self._schedule.count):
+            return
+        self.departed = [*records]
+        try:
+            await self._take_outcomes(ask)
+        finally:
+            self.departed = []
+        for record in records.values() if replica.site.level() >= COMPARED_SCHEDULES else ():
+            await replica.record_durably(record)
+
+    async def _take_outcomes(self, ask: Ask) -> None:
+        """Cancel what the peer has cancelled, and deliver what is due there.
+
+        Of two times in the future, neither cluster can tell the newer, so each keeps its own.
+        """
+        after, below_ledger = NOTHING, self._replica.end.record.ledger_id + 1
+        while page := await self._next_page(ask, after, below_ledger):
+            now_ms = self._replica.clock.wall_ms()
+            ended = {
+                message: state
+                for message, state in page.states.items()
+                if state.is_cancelled or state.deliver_at_ms <= now_ms < message.deliver_at_ms
+            }
+            await self._apply(ended, self._schedule.core.next_sequence)
+            after = page.end
+            if page.is_last:
+                break
+
+    async def _next_page(self, ask: Ask, after: ScheduleMark, below_ledger: int) -> _Page | None:
+        """Ask about the next waiting messages, as far as they are in ledgers below the given id."""
+        replica = self._replica
+        await yield_to_loop()
+        page = await self._schedule.waiting(after, PAGE_MESSAGES, _waiting)
+        if not page:
+            return None
+        spans = {
+            message: replica.span_of(run)
+            for _, message in page
+            if message.place.ledger_id < below_ledger
+            and (run := replica.state.schedule.at(key_of(message.place)))
+        }
+        states = await ask([*spans.values()]) if spans else ()
+        if len(states) != len(spans):
+            raise InvalidFrame(
+                f"the peer described {len(states)} delayed messages instead of {len(spans)}"
+            )
+        return _Page(dict(zip(spans, states, strict=True)), page[-1][0], len(page) < PAGE_MESSAGES)
+
+    async def _apply(self, states: dict[_Waiting, pb.DelayedState], first_new: int) -> None:
+        """Take the peer's states. A message that was moved since `first_new` keeps its time."""
         cancelled = [message.place for message, state in states.items() if state.is_cancelled]
         await self._schedule.cancel(cancelled)
-        await all_done(self._move(message, state) for message, state in states.items())
+        await all_done(
+            self._move(message, state)
+            for message, state in states.items()
+            if message.mark.sequence < first_new
+        )
 
     async def _move(self, message: _Waiting, state: pb.DelayedState) -> None:
-        if message.mark.sequence >= self._first_new_sequence:
-            return  # a client or another peer has moved it since the restore
         time_ms = state.deliver_at_ms
         if state.is_delivered:
             time_ms = min(message.deliver_at_ms, self._replica.clock.wall_ms())

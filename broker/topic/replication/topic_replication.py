@@ -42,7 +42,7 @@ from magnetar.entry import SchedulePlace, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
 from metadata.levels import REPLICATION, VERIFIED_REPLICATION
-from tenants.policies import ReplicationStart
+from tenants.policies import ReplicationStart, ReplicationTopology
 
 TRIMMED_RUNS: Final = 1_000
 """The number of cross-cluster id ranges to remember for messages already deleted from the log.
@@ -169,6 +169,7 @@ class TopicReplication:
             self.subscriptions.keep_local()
         for route in [route for route in self._replicators if route not in routes]:
             self._replicators.pop(route).stop()
+        self._close_ring(routes)
         for cursor in list(self._state.cursors.values()):
             if cursor.active and all(route.peer != cursor.cluster for route in routes):
                 self._replica.record(replace(cursor, active=False))
@@ -176,10 +177,31 @@ class TopicReplication:
             if route not in self._replicators:
                 self._state.apply(self._cursor_for(route.peer))
                 self._replicators[route] = Replicator(
-                    self._replica, route, self.receiver.links, self._values_changed
+                    self._replica, route, self.receiver.suppliers, self._values_changed
                 )
         for subscription in self._replica.ledger.subscriptions.values():
             self.subscribed(subscription, requested=False)
+
+    def _close_ring(self, routes: list[Route]) -> None:
+        """Give the cursor of an unlisted cluster to the cluster that follows it in the ring.
+
+        The first link then finds what the unlisted cluster has confirmed but not passed on (G9).
+        """
+        state = self._state
+        if self._topic.policies.replication_topology is not ReplicationTopology.RING:
+            return
+        active = {one.cluster: one for one in state.cursors.values() if one.active}
+        unlisted = next(
+            (one for one in active.values() if not self._replica.lists(one.cluster)), None
+        )
+        if unlisted is None or unlisted.check is None:
+            return
+        check = replace(unlisted.check, ended_ms=0, refill_below=0, origins=())
+        for route in routes:
+            if route.peer not in active and route.peer in state.complete_until_ms:
+                self._replica.record(
+                    replace(unlisted, cluster=route.peer, topic_created_ms=0, check=check)
+                )
 
     def _cursor_for(self, peer: str) -> PeerCursor:
         before = self._state.cursors.get(peer, PeerCursor(peer, Progress(), active=False))
@@ -293,6 +315,8 @@ class TopicReplication:
         for route, replicator in self._replicators.items():
             if route.peer == peer and (below := replicator.values.sent_below) is not None:
                 ends.append(below)
+            if route.peer == peer and replicator.departed:  # the cursor may move back
+                ends.append(0)
         return min(ends)
 
     def unfinished_peers(self) -> list[str]:

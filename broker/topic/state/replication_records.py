@@ -254,6 +254,9 @@ class ScheduleCompared:
     """A record that a peer was asked about the delayed messages from before a restore.
 
     `restored_below` identifies the restore. The record needs level `COMPARED_SCHEDULES`.
+
+    If the peer was asked because a third cluster stopped sending, `cluster` is "PEER/THIRD", and
+    the number is the time until which this topic was complete for that cluster.
     """
 
     cluster: str

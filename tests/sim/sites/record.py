@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import permutations, takewhile
 
 from broker.topic.state.cursor import Cursor
 
@@ -56,6 +56,8 @@ class Record:
         """The cluster that is restored from a backup before the faults begin, if any."""
         self._lost = range(0)
         """The messages between the backup and the restore, which return after newer ones."""
+        self.lost = ""
+        """The cluster that is lost for good at the end, once that phase has begun."""
         self.sent: list[Sent] = []
         self.logs: dict[str, dict[int, Sent]] = {name: {} for name in self.names}
         self.claims: dict[tuple[str, str, int], int] = {}
@@ -89,6 +91,8 @@ class Record:
         # In a ring, nothing about a message passes a cluster that does not have it.
         heard = [origin] if self.ring and choice is not None else clusters
         delay_ms = chance.choice((1, 200, 900, FAR_MS)) if delayed else 0
+        if self.lost and origin != self.lost:  # the phase ends without waiting for such messages
+            delay_ms = min(delay_ms, 900)
         consumers = ["", *(one for one in heard if one != self.latecomer)]
         if self.trims:  # or the subscription, too, would keep what a peer has not got
             consumers = [origin]
@@ -159,6 +163,39 @@ class Record:
                 if acknowledged and not one.consumer and name != self.latecomer:
                     yield f"I31 {name} skips {one}"
         yield from self._overstated()
+
+    def check_remaining(self, cursors: dict[str, Cursor], dropped: dict[str, int]) -> Iterator[str]:
+        """Yield the violations of the two clusters that remain after the third was unlisted.
+
+        `dropped` is the number of messages that each has reported as dropped for the other.
+        """
+        yield from self._violations
+        acknowledged = {
+            name: {one.number: cursor.mask(at, 1) for at, one in self.logs[name].items()}
+            for name, cursor in cursors.items()
+        }
+        for name, other in permutations(cursors):
+            # Whom a choice of clusters reaches in a ring depends on the members at that time.
+            log = [one for _, one in sorted(self.logs[name].items())]
+            log = [one for one in log if not (self.ring and one.choice is not None)]
+            if len({one.number for one in log}) < len(log):
+                yield f"I21 {name} has a message twice after the loss of {self.lost}"
+            for origin in self.names:
+                numbers = [one.number for one in log if one.origin == origin and not one.delay_ms]
+                if numbers != sorted(numbers):
+                    yield f"I21 {name} has the messages of {origin} out of order"
+            lacking = [
+                one
+                for one in log
+                if other in one.clusters and one.number not in acknowledged[other]
+            ]
+            if len(lacking) > dropped[name] or (dropped[name] and not self.trims):
+                yield f"G9 {name} reports {dropped[name]} dropped, and {other} lacks {lacking[:3]}"
+            for one in log:
+                if name not in one.clusters:
+                    yield f"I21 {name} has 1 of {one}"
+                if acknowledged[name][one.number] > acknowledged[other].get(one.number, 1):
+                    yield f"I31 {other} would deliver again {one}"
 
     def _overstated(self) -> Iterator[str]:
         for (name, origin, time_ms), end in self.claims.items():

@@ -15,6 +15,7 @@ from itertools import islice, permutations, product
 
 from broker.topic.topic import Topic
 from metadata.peers import Peer, PeerRepository, PeersRecord
+from metadata.tenants import PoliciesRecord, PolicyRepository
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.config import draw
 from tests.sim.log_owner import TOPIC
@@ -97,9 +98,22 @@ class Site(ClusterWorld):
 
         return restore
 
+    async def set_clusters(self, names: list[str]) -> None:
+        store = self.service.connect(self.fabric.boot("second operator"))
+        record = PoliciesRecord({"replication_clusters": ",".join(names)})
+        await PolicyRepository(store).put_cluster(record, None)
+
+    def has_compared(self) -> bool:
+        """Return whether the only link is at rest. The lost cluster's delayed messages may wait."""
+        links = self.served.replication.peers() if self.served else ()
+        return ["compared" in one.waiting for one in links] == [False] and self._has_passed_on()
+
     def is_at_rest(self) -> bool:
+        return self._has_passed_on() and not self.served.schedule.count
+
+    def _has_passed_on(self) -> bool:
         topic = self.served
-        if topic is None or topic.schedule.count or topic.publishing.pending_bytes:
+        if topic is None or topic.publishing.pending_bytes:
             return False
         shared = topic.state.subscriptions.get(SHARED)
         return bool(
@@ -229,7 +243,52 @@ class SitesWorld:
                 for one in sites
             ),
         )
-        return [*islice(record.check(cursors), 20)]
+        violations = [*islice(record.check(cursors), 20)]
+        return violations if violations or len(sites) < 3 else await self._lose_site()
+
+    async def _lose_site(self) -> list[str]:
+        """Lose a cluster whose last messages have reached only one peer, and unlist it."""
+        record, chance = self.record, self._chance
+        lost = chance.choice(self._sites)
+        remaining = [one for one in self._sites if one is not lost]
+        record.lost = lost.name
+        self._faults["lose_site"] += 1
+        self.trace.note("fault", f"lose_site {lost.name}")
+        self.publishing = True
+        await asyncio.sleep(chance.uniform(0, 0.3))
+        for pair in _broker_pairs(lost.name, chance.choice(remaining).name):
+            self.between.block(*pair)
+        await asyncio.sleep(chance.uniform(0.3, 1.0))
+        lost.stop_everything()
+        await asyncio.gather(*(self._unlist_at(one, remaining) for one in remaining))
+        self.publishing = False
+        for _ in range(3):  # for the last delayed messages, their copies, and the acknowledgements
+            await asyncio.sleep(1)
+            await self._until(
+                "the remaining clusters compare",
+                lambda: all(one.has_compared() for one in remaining),
+            )
+        cursors = {one.name: one.served.state.subscriptions[SHARED].cursor for one in remaining}
+        dropped = {
+            one.name: one.served.replication.peers()[0].dropped_messages for one in remaining
+        }
+        return [*islice(record.check_remaining(cursors, dropped), 20)]
+
+    async def _unlist_at(self, site: Site, remaining: list[Site]) -> None:
+        """Change the policy of a cluster, which may be down then, or lose its owner later."""
+        chance = self._chance
+        fault = chance.choice(("", "down", "unload"))
+        await asyncio.sleep(chance.uniform(0, 0.5))
+        if fault == "down":
+            site.stop_everything()
+            await asyncio.sleep(chance.uniform(0, 1))
+        await site.set_clusters([one.name for one in remaining])
+        if fault == "down":
+            site.start()
+        elif fault == "unload":
+            await asyncio.sleep(chance.uniform(0, 1.2))
+            if topic := site.served:
+                topic.abandon()
 
     async def _until(self, what: str, holds: object) -> None:
         await self._sites[0].within(what, self.liveness_limit_s, holds)
