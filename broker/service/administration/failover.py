@@ -17,6 +17,7 @@ from broker.peers.sharing import Sharing
 from broker.service.administration.access_comparison import AccessComparison
 from broker.service.administration.backlog_comparison import missing_backlogs
 from broker.service.administration.failover_statistics import FailoverStatistics
+from broker.service.administration.origin_comparison import OriginComparison
 from broker.service.administration.routed import RoutedTopics
 from broker.service.broker import Broker
 from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
@@ -50,6 +51,7 @@ class Failover:
         self._peers = broker.peers
         self._tenants = tenants
         self._sharing = sharing
+        self._transport = transport
         self.statistics = FailoverStatistics(broker, topics, transport)
         self._access = AccessComparison(broker.peers, users, sharing, transport)
 
@@ -76,6 +78,13 @@ class Failover:
         origins = tuple(_complete_until(one, topics) for one in sources)
         reachable = [one for one in sources if not force or one == self._peers.own_name]
         warnings = await self._access.warnings(namespace, reachable, target)
+        if force:
+            warnings += await OriginComparison(
+                namespace,
+                self._peers.own_name,
+                self._transport,
+                lambda cluster: self._statistics(cluster, namespace, target),
+            ).warnings(sources, target, topics)
         return FailoverStatus(
             target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind), tuple(warnings)
         )

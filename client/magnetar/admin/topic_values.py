@@ -696,7 +696,8 @@ class FailoverStatus:
         incomplete_subscriptions: The number of subscriptions that are missing in the active cluster
             or lack part of their backlog there. A subscription counts once per affected partition.
             These subscriptions are listed first in `gaps`.
-        warnings: Descriptions of the users and ACLs that the active cluster lacks.
+        warnings: Descriptions of the users and ACLs that the active cluster lacks. After a forced
+            failover, also which running cluster has most messages of one that does not answer.
     """
 
     active_cluster: str

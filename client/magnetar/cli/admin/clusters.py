@@ -185,7 +185,11 @@ def _print_failover(namespace: str, status: FailoverStatus, *, force: bool) -> N
         until = when(origin.complete_until_ms) or "an unknown time"
         typer.echo(
             f"it has all messages of {origin.cluster}"
-            + (f" up to {until}; the rest follows when {origin.cluster} is back" if force else "")
+            + (
+                f" up to {until}; the rest follows once {origin.cluster} can send it"
+                if force
+                else ""
+            )
         )
     for gap in status.gaps:
         typer.echo(f"except: {gap}")
