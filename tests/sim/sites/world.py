@@ -277,7 +277,7 @@ class SitesWorld:
     async def _unlist_at(self, site: Site, remaining: list[Site]) -> None:
         """Change the policy of a cluster, which may be down then, or lose its owner later."""
         chance = self._chance
-        fault = chance.choice(("", "down", "unload"))
+        fault = chance.choice(("",) * 4 + ("down", "unload"))  # a fault opens new links anyway
         await asyncio.sleep(chance.uniform(0, 0.5))
         if fault == "down":
             site.stop_everything()
