@@ -51,7 +51,7 @@ class AskingLink(_ValueLink):
 
     async def ask(self, frame: bytes) -> pb.ValuesReply:
         """Send a frame in the link's turns, and return the reply or raise its error."""
-        steps = (partial(self._write, frame), self._read)
+        steps = (partial(self._write, frame), partial(self._read))
         try:
             await for_each(lambda step: step(), steps, at_once=len(steps))
         finally:
