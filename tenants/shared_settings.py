@@ -315,6 +315,11 @@ def _values(record: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
+def is_denial(setting: Stamped) -> bool:
+    """Return whether a setting may be an ACL that denies something."""
+    return setting.key.startswith(_ACL) and '"deny"' in setting.value.lower()
+
+
 def drops_acls(sent: Iterable[Stamped], returned: Iterable[Stamped]) -> bool:
     """Return whether a peer's response shows that its release does not know the sent ACLs."""
     in_force = {one.key for one in sent if one.key.startswith(_ACL) and one.value != "false"}

@@ -51,12 +51,11 @@ class Offer(NamedTuple):
     def of(cls, name: str, settings: Sequence[Stamped], peer: str, record: Record | None) -> Self:
         is_partial = is_for_single_topics(name, settings, peer)
         compared = without_policies(settings) if is_partial else settings
-        texts = (f"{one.cluster}{one.key}{one.value}".encode() for one in settings)
         return cls(
             settings=settings,
             digest=_hash(json.dumps([name, sorted(compared)])),
             bucket=_hash(name) % BUCKETS,
-            size_bytes=sum(len(text) + _FRAMING_BYTES for text in (name.encode(), *texts)),
+            size_bytes=len(name) + _FRAMING_BYTES + sum(map(size_bytes_of, settings)),
             changed_ms=max((one.time_ms for one in settings), default=0),
             record=record,
         )
@@ -193,6 +192,10 @@ class OfferReader:
         with suppress(NotSupported):  # a changed setting needs a new stamp
             return Offer.of(name, await self._cached_settings.merge(own_name, name), peer, record)
         return Offer.of(name, await self._settings.merge(own_name, name), peer, record=None)
+
+
+def size_bytes_of(setting: Stamped) -> int:
+    return len(f"{setting.cluster}{setting.key}{setting.value}".encode()) + _FRAMING_BYTES
 
 
 def tenant_of(name: str) -> str:

@@ -138,7 +138,7 @@ class Rounds:
             new = differing & moved
         self._compared = ours, theirs
         due = new | self._next_repeated((differing - new) | self._refused)
-        self._differing.update(due & self._offers.keys())
+        self._differing.update((due & self._offers.keys()) - self._changed)
         await self._send(self._differing)
         await self._clock.sleep(INTERVAL_S if theirs is None else COMPARISON_INTERVAL_S)
 

@@ -1,11 +1,13 @@
 """Sends settings to one peer cluster in batches, and merges its replies.
 
-A batch is one call. A peer of release 0.5 or older gets a call for each name, many at a time.
+A batch is one call, but a namespace with too many grants and ACLs for one is sent in parts.
+A peer of release 0.5 or older gets a call for each name, many at a time.
 """
 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,7 +21,9 @@ from broker.peers.offers import (
     Offers,
     is_for_single_topics,
     namespace_of,
+    size_bytes_of,
     tenant_of,
+    without_policies,
 )
 from magnetar.admin.transport import Transport, invoke
 from magnetar.concurrency.together import for_each
@@ -27,7 +31,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotFound, NotSupport
 from magnetar.runtime.clock import Clock
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_exception
-from tenants.shared_settings import SharedSettings, Stamped, drops_acls
+from tenants.shared_settings import POLICY, SharedSettings, Stamped, drops_acls, is_denial
 
 MIN_BATCH_BYTES: Final = 8 << 10
 FIRST_BATCH_BYTES: Final = 32 << 10
@@ -98,16 +102,48 @@ class SettingsCalls:
 
         With `digests`, the peer compares them with its own, of all names or of one `namespace`.
         """
-        began_s = self._clock.monotonic_s()
-        if began_s >= self._older_until_s:
+        if self._clock.monotonic_s() >= self._older_until_s:
             try:
-                result = await self._in_one_call(batch, digests, namespace)
+                return await self._in_batch_calls(batch, digests, namespace)
             except NotSupported:
-                self._older_until_s = began_s + OLDER_PEER_S
-            else:
-                self._adapt(batch, took_s=self._clock.monotonic_s() - began_s)
-                return result
+                self._older_until_s = self._clock.monotonic_s() + OLDER_PEER_S
         return await self._one_by_one(batch)
+
+    async def _in_batch_calls(
+        self, batch: Offers, digests: Digests | None, namespace: str
+    ) -> Exchanged:
+        rest = dict(batch)
+        refused: dict[str, MagnetarError] = {}
+        for name, offer in batch.items():
+            if name.count("/") == 1 and offer.size_bytes > self._batch_bytes:
+                refused |= await self._in_parts(batch, name)
+                del rest[name]
+        result = await self._in_one_call(rest, digests, namespace)
+        result.refused |= refused
+        return result
+
+    async def _in_parts(self, batch: Offers, name: str) -> dict[str, MagnetarError]:
+        """Send a large namespace, and return the refusals.
+
+        Each part has all policies, which are valid only together. Denials go first, so that no
+        grant is in force without them, and then the latest changes.
+        """
+        settings = batch[name].settings
+        policies = [one for one in settings if one.key.startswith(POLICY)]
+        left = deque(
+            sorted(without_policies(settings), key=lambda one: (not is_denial(one), -one.time_ms))
+        )
+        tenant = {one: offer for one, offer in batch.items() if one == tenant_of(name)}
+        while True:
+            part = [*policies]
+            size_bytes = 0
+            while left and size_bytes < self._batch_bytes:
+                part.append(left.popleft())
+                size_bytes += size_bytes_of(part[-1])
+            offer = batch[name]._replace(settings=part, size_bytes=size_bytes)
+            result = await self._in_one_call({**tenant, name: offer}, part_of=name)
+            if result.refused or not left:
+                return result.refused
 
     def _adapt(self, batch: Offers, *, took_s: float) -> None:
         is_full = 2 * sum(offer.size_bytes for offer in batch.values()) > self._batch_bytes
@@ -117,8 +153,9 @@ class SettingsCalls:
             self._batch_bytes = max(self._batch_bytes // 2, MIN_BATCH_BYTES)
 
     async def _in_one_call(
-        self, batch: Offers, digests: Digests | None, namespace: str
+        self, batch: Offers, digests: Digests | None = None, namespace: str = "", part_of: str = ""
     ) -> Exchanged:
+        began_s = self._clock.monotonic_s()
         request = pb.ExchangeSettingsRequest(
             from_cluster=self._directory.own_name,
             to_cluster=self.peer,
@@ -126,7 +163,7 @@ class SettingsCalls:
             namespace=namespace,
         )
         for name, offer in batch.items():
-            request.items.add(name=name, settings=written(offer.settings))
+            request.items.add(name=name, settings=written(offer.settings), is_part=name == part_of)
         try:
             reply = await invoke(
                 self._transport(self.peer), "ExchangeSettings", request, pb.ExchangeSettingsReply
@@ -135,6 +172,7 @@ class SettingsCalls:
             if not batch:
                 raise
             return await self._one_by_one(batch)  # so that only a name that is too large fails
+        self._adapt(batch, took_s=self._clock.monotonic_s() - began_s)
         result = Exchanged(
             digests=Digests(tuple(reply.digests)) if len(reply.digests) == BUCKETS else digests
         )

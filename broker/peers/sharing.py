@@ -166,6 +166,9 @@ class Sharing:
                 refused.add(name)
                 reply.items.add(name=name, refusal=to_error(error))
             else:
+                if items[name].is_part:
+                    keys = {one.key for one in theirs}
+                    merged = [one for one in merged if one.key in keys]
                 if changes := set(merged).difference(theirs):
                     reply.items.add(name=name, settings=written(sorted(changes)))
 

@@ -470,8 +470,11 @@ class NamedSettings(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
+    IS_PART_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """A tenant, a tenant/namespace, or a topic's full name."""
+    is_part: _builtins.bool
+    """Only in a request. Other settings follow, so the reply covers only these."""
     @_builtins.property
     def settings(self) -> _containers.RepeatedCompositeFieldContainer[Global___StampedSetting]: ...
     @_builtins.property
@@ -484,10 +487,11 @@ class NamedSettings(_message.Message):
         name: _builtins.str = ...,
         settings: _abc.Iterable[Global___StampedSetting] | None = ...,
         refusal: _broker_pb2.Error | None = ...,
+        is_part: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["refusal", b"refusal"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "refusal", b"refusal", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_part", b"is_part", "name", b"name", "refusal", b"refusal", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

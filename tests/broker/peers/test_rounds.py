@@ -7,12 +7,14 @@ from functools import partial
 
 import pytest
 
-from broker.peers import rounds, settings_calls
+from broker.peers import links, rounds, settings_calls
+from magnetar.admin.acl_values import Acl
 from magnetar.errors import NotSupported
 from metadata.tenants import PolicyRepository
 from tests.broker.peers.calls import PeerCalls
 from tests.broker.peers.sites import sites
 from tests.metadata.reads import recorded_reads
+from tests.support.long_link import MBIT, LongLink
 from tests.support.waiting import eventually
 
 BOTH = {"replication_clusters": "east,west"}
@@ -122,3 +124,34 @@ async def test_a_peer_that_loses_the_same_settings_twice_is_repaired(calls, is_o
             await eventually(partial(has_policies, west, names))
             await PolicyRepository(west.node._store).delete_topic(names[-1])
         await eventually(lambda: west.admin.policies.get(topic=names[-1]), TTL)
+
+
+@pytest.mark.extended
+async def test_a_large_namespace_crosses_a_slow_link_in_parts_with_its_denial_first(
+    calls, monkeypatch
+):
+    monkeypatch.setattr(links, "CALL_S", 0.2)  # less than a part needs
+    monkeypatch.setattr(settings_calls, "MAX_BATCH_BYTES", settings_calls.FIRST_BATCH_BYTES)
+    denial = Acl("User:*", "read", "topic", "salaries", permission="deny")
+    acls = [Acl(f"User:{number:0100}", "read", "topic", "orders") for number in range(600)]
+    link = LongLink(round_trip_s=0.02, rate_bytes=MBIT)
+
+    async def count_acls(site) -> int:
+        return len(await site.admin.acls.list("public/shop"))
+
+    async with (
+        sites("east", "west", joined=False) as (east, west),
+        link.port_to(west.node.address.port) as port,
+    ):
+        await west.admin.clusters.create("east", east.url)
+        await east.admin.clusters.create("west", f"magnetar://127.0.0.1:{port}")
+        await east.admin.namespaces.create("public/shop")
+        await east.admin.acls.create("public/shop", [*acls, denial])
+
+        await east.admin.policies.set(BOTH, **SHOP)
+
+        await eventually(lambda: count_acls(west), 601)
+        assert await count_acls(east) == 601
+    sent = [call.request for call in calls.made if "public/shop" in call.names]
+    assert "salaries" in str(sent[0])
+    assert max(request.ByteSize() for request in sent) < 40_000
