@@ -93,7 +93,11 @@ class Comparison:
                 check,
                 sent=tuple(one for one in held.watermarks if self._route.carries(one[0].origin)),
             )
-        return self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
+        cursor = self._refilled(cursor, check, held, first_kept, is_first=before.check is None)
+        if not reply.holdings.skipped:
+            return cursor
+        exact = Holdings(self._replica, reply.holdings, with_skipped=True)
+        return self._with_skipped(cursor, exact, first_kept, relayed=check.origins)
 
     def ids_went_back(self, reply: pb.ReplicateReply) -> bool:
         """Return whether the peer has seen higher ledger ids from this topic than those now in use.
@@ -186,17 +190,47 @@ class Comparison:
             check,
             counted_below=first_kept if gone else check.counted_below,
             sent=_still_held(check, held, lost),
-            origins=self._origins_to_relay(check, [*kept, *delayed, *unmapped]),
+            origins=self._origins_to_relay(check, unmapped),
         )
-        if kept:
+        cursor = replace(cursor, dropped_messages=cursor.dropped_messages + gone)
+        return self._rewound(cursor, check, kept, delayed)
+
+    def _with_skipped(
+        self, cursor: PeerCursor, exact: Holdings, first_kept: int, *, relayed: Collection[str]
+    ) -> PeerCursor:
+        """Return the cursor, rewound to messages that another peer's relay may have overtaken.
+
+        Most of them were not meant for the peer, so this happens only when a relay begins.
+        """
+        state, check = self._replica.state, cursor.check
+        assert check is not None
+
+        def skipped(origins: OriginMap, first: int, end: int) -> list[Run]:
+            return [
+                part
+                for run in origins.between(first, end)
+                if run.ledger.origin not in relayed
+                and is_unsupplied(run.ledger.origin, self._route, self._suppliers)
+                for part in exact.lacking(run)
+            ]
+
+        logged = skipped(state.log, max(first_kept, check.start), self._end.ordinal)
+        delayed = skipped(state.schedule, 0, key_after(self._end.record))
+        return self._rewound(cursor, check, logged, delayed)
+
+    def _rewound(
+        self, cursor: PeerCursor, check: PeerCheck, logged: list[Run], delayed: list[Run]
+    ) -> PeerCursor:
+        """Return the cursor with which these ranges of the log and the schedule are sent."""
+        check = replace(check, origins=self._origins_to_relay(check, [*logged, *delayed]))
+        if logged:
             check = replace(check, refill_below=self._replica.end.ordinal)
-        ordinal = min([cursor.confirmed.ordinal, *(run.first for run in kept)])
+        ordinal = min([cursor.confirmed.ordinal, *(run.first for run in logged)])
         return replace(
             cursor,
             confirmed=Progress(ordinal, *cursor.confirmed[1:]),
             check=check,
             missed=_joined([*cursor.missed, *((run.first, run.end) for run in delayed)]),
-            dropped_messages=cursor.dropped_messages + gone,
         )
 
     def _lacking(

@@ -10,7 +10,7 @@ from typing import Final
 
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.withdrawn_ids import lacking_runs
-from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
 from broker.topic.state.replication_state import Watermarks
 from broker.topic.state.transaction_state import Ranges
 from magnetar.wire import broker_pb2 as pb
@@ -45,6 +45,26 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
     )
 
 
+def describe_skipped(replica: Replica, linked: Collection[str]) -> list[pb.Span]:
+    """List what the topic lacks before the last messages of clusters that have no link to it.
+
+    Two peers may relay such a cluster's messages, and each has only those that named it.
+    """
+    state = replica.state
+    if len(replica.topic.policies.clusters) < 3:
+        return []
+    sending = {HERE, *linked}
+    skipped = [
+        run
+        for origins in (state.log, state.schedule)
+        for ledger, _ in origins.ledger_ends()
+        if cluster_of(ledger.origin) not in sending
+        and ledger.scheduled == (origins is state.schedule)
+        for run in origins.skipped(ledger)
+    ]
+    return [*map(replica.span_of, _bounded(skipped))]
+
+
 def _bounded(runs: list[Run]) -> list[Run]:
     """Join the runs of each ledger if there are too many. The peer then resends more."""
     if len(runs) <= MAX_LEDGERS:
@@ -59,13 +79,15 @@ def _bounded(runs: list[Run]) -> list[Run]:
 class Holdings:
     """A peer's summary of its messages, decoded by the sender."""
 
-    def __init__(self, replica: Replica, holdings: pb.Holdings) -> None:
+    def __init__(
+        self, replica: Replica, holdings: pb.Holdings, *, with_skipped: bool = False
+    ) -> None:
         self._ends = {replica.ledger_of(span): span.length for span in holdings.ledgers}
         self._forgotten = Watermarks(
             (replica.ledger_of(span), span.length) for span in holdings.forgotten
         )
         self._lacking: dict[OriginLedger, Ranges] = {}
-        for span in holdings.lacking:
+        for span in (*holdings.lacking, *(holdings.skipped if with_skipped else ())):
             numbers = self._lacking.setdefault(replica.ledger_of(span), Ranges())
             numbers.add(span.number, span.number + span.length)
 

@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.publishing.delayed_intake import delivery_times
-from broker.topic.replication.holdings import describe
+from broker.topic.replication.holdings import describe, describe_skipped
 from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.schedule_comparison import PAGE_MESSAGES, delayed_state
@@ -126,6 +126,8 @@ class Receiver:
             accepts_parts=True,
         )
         try:
+            if reply.HasField("holdings"):
+                reply.holdings.skipped.extend(describe_skipped(replica, self.links))
             await link.write(reply.SerializeToString())
             await until_first_ends(
                 self._read(sender, inbound, link, received),

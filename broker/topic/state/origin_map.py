@@ -163,6 +163,14 @@ class OriginMap:
         for ledger, runs in self._by_ledger.items():
             yield ledger, runs[-1].number + runs[-1].length
 
+    def skipped(self, ledger: OriginLedger) -> Iterator[Run]:
+        """Yield the ranges of origin ids that the map lacks before the ledger's last message."""
+        end = 0
+        for run in self._by_ledger.get(ledger, ()):
+            if run.number > end:
+                yield Run(0, run.number - end, ledger, end)
+            end = run.number + run.length
+
     def remove(self, first: int, end: int) -> None:
         kept, total = [*self.between(0, first), *self.between(end, self.end)], self.end
         self.runs, self._by_ledger, self.end = [], {}, 0

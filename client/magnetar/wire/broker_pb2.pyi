@@ -3170,6 +3170,7 @@ class Holdings(_message.Message):
     FORGOTTEN_FIELD_NUMBER: _builtins.int
     DELETED_CREATED_MS_FIELD_NUMBER: _builtins.int
     LACKING_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
     deleted_created_ms: _builtins.int
     """The creation time of the last deleted topic with this name."""
     @_builtins.property
@@ -3182,6 +3183,12 @@ class Holdings(_message.Message):
     def lacking(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
         """The exceptions: messages that a restore has aborted or lost. These spans start at any number."""
 
+    @_builtins.property
+    def skipped(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
+        """What is absent before the last message of a ledger whose cluster has no link to the receiver.
+        Mostly, those messages named other clusters. These spans start at any number.
+        """
+
     def __init__(
         self,
         *,
@@ -3189,10 +3196,11 @@ class Holdings(_message.Message):
         forgotten: _abc.Iterable[Global___Span] | None = ...,
         deleted_created_ms: _builtins.int = ...,
         lacking: _abc.Iterable[Global___Span] | None = ...,
+        skipped: _abc.Iterable[Global___Span] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_created_ms", b"deleted_created_ms", "forgotten", b"forgotten", "lacking", b"lacking", "ledgers", b"ledgers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deleted_created_ms", b"deleted_created_ms", "forgotten", b"forgotten", "lacking", b"lacking", "ledgers", b"ledgers", "skipped", b"skipped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,7 +10,7 @@ from magnetar import InitialPosition
 from magnetar.cli.admin.clusters import _print_failover
 from tests.broker.peers.sites import prompt_sharing
 from tests.broker.topic.replication.backups import NAMESPACE, Restorable, introduce, settle
-from tests.broker.topic.replication.clusters import POLL_S, TOPIC
+from tests.broker.topic.replication.clusters import POLL_S, TOPIC, clusters
 from tests.broker.topic.replication.traffic import publish_delayed
 from tests.support.waiting import eventually
 
@@ -355,3 +355,26 @@ async def test_a_forced_failover_names_the_site_that_has_most(tmp_path, capsys, 
         assert f"policies set replication_clusters={names} --namespace {NAMESPACE}`" in advice
         _print_failover(NAMESPACE, status, force=True)
         assert "is back" not in capsys.readouterr().out
+
+
+@pytest.mark.extended
+async def test_of_four_sites_one_relays_a_message_that_another_has_overtaken():
+    async with clusters("east", "west", "north", "south", retention_minutes=-1) as sites:
+        east, west, north, south = sites
+        await east.publish("all")
+        await east.drained()
+        await east.cut_off(south)
+        await west.cut_off(south)
+        async with await east.client.create_producer(TOPIC) as producer:
+            await producer.send(b"by west", replication_clusters=["west", "south"])
+            await producer.send(b"by north", replication_clusters=["north", "south"])
+        await sent(east, west)
+        await sent(east, north)
+        for site in (west, north, south):
+            await east.client.admin.clusters.update(site.name, east.url)
+            await site.set(replication_clusters="west,north,south")
+        await eventually(south.texts, ["all", "by north"], pause_s=POLL_S)
+
+        await west.reconnect(south)
+
+        await eventually(south.texts, ["all", "by north", "by west"], pause_s=POLL_S)
