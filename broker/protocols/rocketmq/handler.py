@@ -23,6 +23,7 @@ _OPTIONS: Final = dict(SERVER_OPTIONS) | {
     "grpc.max_receive_message_length": MAX_REQUEST_BYTES,
     "grpc.http2.lookahead_bytes": 64 << 10,  # what a call can send before it is authenticated
     "grpc.http2.bdp_probe": 0,  # or gRPC raises that to 4 MiB
+    "grpc.http2.ping_timeout_ms": 60_000,  # gRPC's default, because these clients are not paced
 }
 
 _log = logging.getLogger(__name__)

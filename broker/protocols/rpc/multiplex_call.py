@@ -160,6 +160,9 @@ class MultiplexCall:
         if is_first:
             interval_ms = keep_alive_interval_ms(frame.keep_alive_ms)
             multiplexer.next_frame().keep_alive_ms = interval_ms
+            if frame.is_paced:
+                multiplexer.next_frame().is_paced = True
+                multiplexer.start_pacing(self._clock)
             self._start(repeat(self._clock, interval_ms, multiplexer.next_frame))
         for opening in frame.open:
             self._open(opening)

@@ -100,9 +100,10 @@ class GrpcStream:
                 error.details() or "" if isinstance(error, grpc.aio.AioRpcError) else str(error)
             )
             if peer.calls == 1:
-                await peers.forget(address)
+                peers.retire(address, peer)
         finally:
             peer.calls -= 1
             if call is not None:
                 call.cancel()
             on_broken(ConnectionFailed(f"the link to {address} is broken: {reason}"))
+        await peers.close_idle()

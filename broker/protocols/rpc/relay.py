@@ -21,7 +21,9 @@ from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.stream_writer import Context
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.concurrency.shielded import shield
+from magnetar.concurrency.timeouts import cancellations
 from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.links.stream import without_call
 from magnetar.runtime.network import Address
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
@@ -160,7 +162,7 @@ class Relay:
             raise ConnectionFailed(
                 f"connection to {owner} was lost while relaying: {error.details()}; look the"
                 " topic up again"
-            ) from error
+            ) from without_call(error)
 
     async def _metadata(self, context: Context) -> Metadata:
         return forwarding_metadata(self._access, await principal_of(self._access, context))
@@ -196,6 +198,7 @@ async def renew_at(
 
     Return the refused renewals, as a map from stream id to reason.
     """
+    before = cancellations()
     try:
         call: Any = channel.unary_unary(RENEW_CREDENTIALS)
         reply = pb.RenewCredentialsReply.FromString(
@@ -210,7 +213,7 @@ async def renew_at(
             "cannot renew the credentials: the stream's broker cannot be reached; try again"
         ) from error
     except asyncio.CancelledError:
-        if (task := asyncio.current_task()) is not None and task.cancelling():
+        if cancellations() > before:
             raise
         raise ConnectionFailed(
             "cannot renew the credentials: the stream has ended"

@@ -44,7 +44,11 @@ from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import MULTIPLEX_FEATURE, MULTIPLEX_REPLICATE_FEATURE
+from magnetar.wire.multiplex import (
+    MULTIPLEX_FEATURE,
+    MULTIPLEX_PACING_FEATURE,
+    MULTIPLEX_REPLICATE_FEATURE,
+)
 
 PROTOCOL_VERSION = 1
 MAX_BROKER_ADDRESSES = 32
@@ -61,6 +65,7 @@ FEATURES = (
     "transactions",
     MULTIPLEX_FEATURE,
     MULTIPLEX_REPLICATE_FEATURE,
+    MULTIPLEX_PACING_FEATURE,
     LOOKUP_TOPICS_FEATURE,
 )
 

@@ -12,6 +12,7 @@
 - `owner_calls`: single requests to the owner of a topic.
 - `kept_link`: reconnects a producer or consumer when its stream is lost.
 - `keep_alive`: keeps streams active and detects a hung broker.
+- `reply_timeout`: a timeout that a slow link pauses.
 - `site_brokers`: the addresses of one site's brokers, and their failures.
 - `known_brokers`: learns of other brokers, and chooses one when those in the service URL fail.
 - `relayed_owners`: remembers the brokers that are reachable only through another broker.

@@ -25,7 +25,7 @@ from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.concurrency.soft_limit import SoftLimit
-from magnetar.concurrency.timeouts import timeout_after
+from magnetar.concurrency.timeouts import cancellations, timeout_after
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -44,7 +44,7 @@ from magnetar.links.channels import Channels, is_ready
 from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.lookup_calls import LookupCalls, Route
-from magnetar.links.multiplexing import MultiplexedCalls, NotMultiplexed
+from magnetar.links.multiplexing import Lane, MultiplexedCalls, NotMultiplexed
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.service_url import ServiceUrl
@@ -69,7 +69,11 @@ from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
 from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import MULTIPLEX_FEATURE, MULTIPLEX_REPLICATE_FEATURE
+from magnetar.wire.multiplex import (
+    MULTIPLEX_FEATURE,
+    MULTIPLEX_PACING_FEATURE,
+    MULTIPLEX_REPLICATE_FEATURE,
+)
 from magnetar.wire.options import MAX_FRAME_BYTES
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
@@ -374,7 +378,7 @@ class Connections:
         own_call: bool,
     ) -> Stream:
         attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
-        multiplex = method in (PRODUCE, CONSUME) and not own_call
+        multiplex = may_share = method in (PRODUCE, CONSUME) and not own_call
         while True:
             owner = via = ""
             relay_left_out = False
@@ -401,6 +405,10 @@ class Connections:
                     if multiplex and self._may_multiplex(found):
                         relay_left_out = found.relay
                         stream = await self._open_multiplexed(owner, method, first_frame(False))
+                    elif may_share and found.relay and owner in self._multiplexed.pacing_addresses:
+                        stream = await self._open_multiplexed(
+                            owner, method, first_frame(True), self._multiplexed.relay_lane(owner)
+                        )
                     elif method == REPLICATE and owner in self._multiplexed.replicate_addresses:
                         stream = await self._open_multiplexed(
                             owner, method, first_frame(found.relay)
@@ -467,9 +475,9 @@ class Connections:
         return self._refused_address if is_recent else ""
 
     def _may_multiplex(self, owner: Owner) -> bool:
-        """Return whether a stream to this owner can share a call with other streams.
+        """Return whether a stream to this owner can use the client's main call.
 
-        A relayed stream gets its own call, so that a load balancer can spread the relays.
+        Relayed streams get other calls, so that a load balancer can spread the relays.
         """
         return owner.address in self._multiplexed.addresses and (owner.here or not owner.relay)
 
@@ -862,6 +870,7 @@ class Connections:
         timeout_s: float,
         header: str,
     ) -> bytes:
+        before = cancellations()
         try:
             call: Any = channel.unary_unary(method)
             reply: bytes = await call(
@@ -874,7 +883,7 @@ class Connections:
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
         except asyncio.CancelledError as error:
-            raise cancelled(error, address) from None
+            raise cancelled(error, address, before) from None
 
     async def open_response_stream(
         self, channel: grpc.aio.Channel, address: str, method: str, frame: bytes
@@ -911,7 +920,9 @@ class Connections:
         except grpc.aio.UsageError as error:
             raise LinkLost(f"{address}: the channel was closed") from error
 
-    async def _open_multiplexed(self, address: str, method: str, frame: bytes) -> Stream:
+    async def _open_multiplexed(
+        self, address: str, method: str, frame: bytes, lane: Lane | None = None
+    ) -> Stream:
         _check_size(frame)
         if len(frame) > MAX_MULTIPLEXED_OPENING_BYTES:
             return await self._open_at(address, method, frame)
@@ -933,7 +944,12 @@ class Connections:
             )
             return Stream(call, address, channel)
 
-        stream = self._multiplexed.open(address, presented, start_call, opening, frame)
+        if lane is None:
+            # Replicate streams pace themselves, and the brokers of one cluster need no pacing.
+            lane = Lane(
+                address, is_paced=method != REPLICATE and not self.settings.acts_for_callers
+            )
+        stream = self._multiplexed.open(lane, presented, start_call, opening, frame)
         if method in (PRODUCE, CONSUME, REPLICATE):
             self._renewals.follow(address, stream.substream, presented)
         return stream
@@ -1008,6 +1024,8 @@ class Connections:
                 self._multiplexed.addresses.add(address)
             if MULTIPLEX_REPLICATE_FEATURE in hello.features:
                 self._multiplexed.replicate_addresses.add(address)
+            if MULTIPLEX_PACING_FEATURE in hello.features and not self.settings.acts_for_callers:
+                self._multiplexed.pacing_addresses.add(address)
             if LOOKUP_TOPICS_FEATURE in hello.features:
                 self._lookup_calls.addresses.add(address)
             if address == self._refused_address:

@@ -80,6 +80,11 @@ def watching(
         yield _until_silent(stream, clock, interval_ms, tick)
 
 
+def _heard(stream: Stream) -> tuple[int, float]:
+    """Return a value that changes with each frame, and while a slow link delays the next one."""
+    return stream.frames_read, stream.broker_waited_s
+
+
 async def _until_silent(
     stream: Stream, clock: Clock, interval_ms: int, tick: Callable[[], None]
 ) -> NoReturn:
@@ -90,21 +95,21 @@ async def _until_silent(
     read. Reconnecting would only add to the load.
     """
     interval_s = interval_ms / 1000
-    frames_read, silent = stream.frames_read, 0
+    heard, silent = _heard(stream), 0
     while True:
         began_s = clock.monotonic_s()
         await clock.sleep(interval_s)
         tick()
         late_s = clock.monotonic_s() - began_s - interval_s
         late = late_s > LATE_SHARE * interval_s + LATE_S
-        if late or stream.frames_read != frames_read:
-            frames_read, silent = stream.frames_read, 0
+        if late or _heard(stream) != heard:
+            heard, silent = _heard(stream), 0
             continue
         silent += 1
         if silent >= MAX_SILENT_INTERVALS or (
             silent >= SILENT_INTERVALS
             and not await stream.broker_responds(RESPONSE_INTERVALS * interval_s)
-            and stream.frames_read == frames_read
+            and _heard(stream) == heard
         ):
             raise LinkLost(
                 f"{stream.address}: the broker or the connection hangs: no data for"

@@ -2,6 +2,8 @@
 
 A stream without credentials of its own has those of its call. After the credentials have changed,
 new streams therefore use a new call. A call ends with its last stream, unless `keep_open` is set.
+
+Relayed streams and Replicate streams have separate calls, which are told apart by a `Lane`.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ import logging
 from collections.abc import Callable, Coroutine
 from contextvars import Context
 from copy import copy
-from typing import Any, Final, NoReturn
+from itertools import cycle
+from typing import Any, Final, NamedTuple, NoReturn
 
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
 from magnetar.links.keep_alive import watching
@@ -26,12 +29,25 @@ from magnetar.wire.multiplex import CLIENT_FRAME_BYTES, MAX_STREAMS, Multiplexer
 STREAMS_PER_CALL: Final = MAX_STREAMS // 4
 """Well below the broker's limit, because the broker applies a frame's opens before its closes."""
 MAX_STREAM_ID: Final = 2**31 - 1
+RELAY_CALLS: Final = 4
+"""The calls for relayed streams to one address, which a load balancer can spread.
+
+Each has its own window, so many more would together fill a slow link.
+"""
 
 _log = logging.getLogger(__name__)
 
 
 class NotMultiplexed(ConnectionFailed):
     """The broker lacks the Multiplex call, although an earlier broker at its address had it."""
+
+
+class Lane(NamedTuple):
+    """Identifies the streams that may share a call."""
+
+    address: str
+    is_paced: bool
+    relay_number: int = 0
 
 
 class MultiplexedStream(Stream):
@@ -45,6 +61,15 @@ class MultiplexedStream(Stream):
     @property
     def broker_was_heard(self) -> bool:
         return bool(self._call.stream.frames_read != self._call_frames_at_opening)
+
+    @property
+    def broker_waited_s(self) -> float:
+        return float(self._call.multiplexer.peer_waited_s)
+
+    @property
+    def round_trip_s(self) -> float:
+        """How long the broker took to answer the first frame of the call."""
+        return float(self._call.round_trip_s)
 
     async def write(self, frame: bytes) -> None:
         await self.substream.write(frame)
@@ -69,42 +94,48 @@ class MultiplexedStream(Stream):
     def close(self) -> None:
         if not self.broker_was_heard:
             self._call.responsive = False
-        self.substream.close()
+        self.substream.cancel()
 
 
 class _Call:
     """One Multiplex call, with its tasks for reading, writing and keep-alives."""
 
-    def __init__(self, calls: MultiplexedCalls, stream: Stream, presented: Presented) -> None:
+    def __init__(
+        self, calls: MultiplexedCalls, lane: Lane, stream: Stream, presented: Presented
+    ) -> None:
         self._calls = calls
+        self.lane = lane
+        self._began_s = calls.clock.monotonic_s()
+        self.round_trip_s = 0.0
         self.stream = stream
         self.presented = presented
         self.responsive = True
         """False once a stream was closed without any frame from the broker since it was opened."""
-        self._multiplexer = Multiplexer(CLIENT_FRAME_BYTES)
-        self._multiplexer.next_frame().keep_alive_ms = calls.keep_alive_ms
+        self.multiplexer = Multiplexer(CLIENT_FRAME_BYTES)
+        self.multiplexer.next_frame().keep_alive_ms = calls.keep_alive_ms
+        self.multiplexer.next_frame().is_paced = lane.is_paced
         self._last_stream_id = 0
         self._error: MagnetarError | None = None
         self._tasks: list[asyncio.Task[NoReturn]] = []
         self._start(self._read())
-        self._start(self._multiplexer.send_forever(self._write))
+        self._start(self.multiplexer.send_forever(self._write))
 
     @property
     def accepts_streams(self) -> bool:
         return (
             self.responsive
             and not self.stream.ended
-            and len(self._multiplexer.streams) < STREAMS_PER_CALL
+            and len(self.multiplexer.streams) < STREAMS_PER_CALL
             and self._last_stream_id < MAX_STREAM_ID
         )
 
     def open(self, opening: pb.OpenStream, first_frame: bytes) -> MultiplexedStream:
         self._last_stream_id += 1
-        substream = self._multiplexer.add(self._last_stream_id)
+        substream = self.multiplexer.add(self._last_stream_id)
         substream.add_done_callback(self._end_if_unused)
         opening.stream_id = substream.stream_id
         opening.accepts_window_reduction = True
-        self._multiplexer.next_frame().open.append(opening)
+        self.multiplexer.next_frame().open.append(opening)
         substream.put(first_frame)
         return MultiplexedStream(self, substream)
 
@@ -116,13 +147,13 @@ class _Call:
         if self._error is None:
             self._error = error
             self._calls.ended(self)
-            self._multiplexer.end()
+            self.multiplexer.end()
             self.stream.close()
             for task in self._tasks:
                 task.cancel()
 
     def _end_if_unused(self, _substream: Substream) -> None:
-        if not self._multiplexer.streams and not self._calls.keeps(self):
+        if not self.multiplexer.streams and not self._calls.keeps(self):
             self.end(LinkLost(f"{self.stream.address}: the stream has ended"))
 
     def _start(self, work: Coroutine[Any, Any, NoReturn]) -> None:
@@ -142,6 +173,7 @@ class _Call:
                 self.end(LinkLost(f"{address}: the stream was cancelled"))
             case NotSupported():
                 self._calls.addresses.discard(address)
+                self._calls.pacing_addresses.discard(address)
                 self._calls.replicate_addresses.discard(address)
                 self.end(NotMultiplexed(str(error)))
             case InvalidFrame():
@@ -158,7 +190,7 @@ class _Call:
             await self.stream.write(frame)
         except MagnetarError:
             # The reader reports the end of the call, with its cause and after the last frames.
-            await self._multiplexer.create_future()
+            await self.multiplexer.create_future()
 
     async def _read(self) -> NoReturn:
         while True:
@@ -166,20 +198,23 @@ class _Call:
 
     def _receive(self, encoded: bytes) -> None:
         first = self.stream.frames_read == 1
-        if not first and self._multiplexer.deliver_single(encoded):
+        if not first and self.multiplexer.deliver_single(encoded):
             return
         frame, payloads = decode_multiplex(encoded)
         if frame.HasField("error"):
             raise to_exception(frame.error)
         if first:
+            self.round_trip_s = self._calls.clock.monotonic_s() - self._began_s
+            if frame.is_paced:
+                self.multiplexer.start_pacing(self._calls.clock)
             for watchdog in watching(
                 self.stream, self._calls.clock, frame.keep_alive_ms, self._send_keep_alive
             ):
                 self._start(watchdog)
-        self._multiplexer.deliver(frame, payloads)
+        self.multiplexer.deliver(frame, payloads)
 
     def _send_keep_alive(self) -> None:
-        self._multiplexer.next_frame()
+        self.multiplexer.next_frame()
 
 
 class MultiplexedCalls:
@@ -193,37 +228,45 @@ class MultiplexedCalls:
         """The addresses at which a broker has offered the Multiplex call."""
         self.replicate_addresses: set[str] = set()
         """Those at which the call can also carry Replicate streams."""
+        self.pacing_addresses: set[str] = set()
+        """Those at which the call can be paced. Only there do relayed streams use it."""
         self.tasks: set[asyncio.Task[NoReturn]] = set()
-        self._newest: dict[str, _Call] = {}
+        self._newest: dict[Lane, _Call] = {}
+        self._relay_numbers = cycle(range(1, RELAY_CALLS + 1))
+
+    def relay_lane(self, address: str) -> Lane:
+        """Return the lane for the next relayed stream."""
+        return Lane(address, is_paced=True, relay_number=next(self._relay_numbers))
 
     def open(
         self,
-        address: str,
+        lane: Lane,
         presented: Presented,
         start_call: Callable[[], Stream],
         opening: pb.OpenStream,
         first_frame: bytes,
     ) -> MultiplexedStream:
-        """Open a stream. If no call to the address can take it, use `start_call` for a new one."""
-        call = self._newest.get(address)
+        """Open a stream. If no call of the lane can take it, use `start_call` for a new one."""
+        call = self._newest.get(lane)
         if call is None or call.presented != presented or not call.accepts_streams:
-            call = self._newest[address] = _Call(self, start_call(), presented)
+            call = self._newest[lane] = _Call(self, lane, start_call(), presented)
         return call.open(opening, first_frame)
 
     def retire(self, address: str) -> None:
         """Use a new call for further streams to the address, unless calls are kept open."""
         if not self._keep_open:
-            self._newest.pop(address, None)
+            for lane in [lane for lane in self._newest if lane.address == address]:
+                del self._newest[lane]
 
     def keeps(self, call: _Call) -> bool:
         """Return whether a call without streams stays open."""
-        is_newest = self._newest.get(call.stream.address) is call
+        is_newest = self._newest.get(call.lane) is call
         return self._keep_open and is_newest and call.accepts_streams
 
     def ended(self, call: _Call) -> None:
         """Stop using a call for new streams."""
-        if self._newest.get(call.stream.address) is call:
-            del self._newest[call.stream.address]
+        if self._newest.get(call.lane) is call:
+            del self._newest[call.lane]
 
     async def close(self) -> None:
         for task in self.tasks:

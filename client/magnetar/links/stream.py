@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from magnetar import __version__
 from magnetar.concurrency.after_fork import grpc
+from magnetar.concurrency.timeouts import cancellations
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -32,6 +33,9 @@ LIST_BROKERS = pb.HelloRequest(
 ).SerializeToString()
 
 
+Error = TypeVar("Error", bound=BaseException)
+
+
 class LinkLost(ConnectionFailed):
     """The connection failed without a response from a broker."""
 
@@ -47,7 +51,16 @@ class NoBroker(ConnectionFailed, NotSupported):
     """No address in the service URL belongs to a broker, so retrying would not help."""
 
 
+def without_call(error: Error) -> Error:
+    """Remove the traceback from an error of gRPC, because it refers to the call.
+
+    As long as one of its calls is in memory, a closed channel keeps its connection or reconnects.
+    """
+    return error.with_traceback(None)
+
+
 def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
+    without_call(error)
     code, text = error.code(), f"{address}: {error.details() or error.code().name}"
     if code in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
         return Unauthorized(text)
@@ -83,15 +96,15 @@ def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
     return LinkLost(text)
 
 
-def cancelled(error: asyncio.CancelledError, address: str) -> BaseException:
+def cancelled(error: asyncio.CancelledError, address: str, before: int) -> BaseException:
     """Convert a cancellation to LinkLost if the channel was closed.
 
     Closing a channel cancels all calls on it. If the current task itself is being cancelled, the
-    error is returned unchanged.
+    error is returned. `before` is the result of `cancellations` before the call was awaited.
     """
-    task = asyncio.current_task()
-    if task is not None and task.cancelling():
-        return error  # this task itself is being cancelled
+    without_call(error)
+    if cancellations() > before:
+        return error
     return LinkLost(f"{address}: the channel was closed")
 
 
@@ -104,7 +117,26 @@ async def responds(channel: grpc.aio.Channel, within_s: float) -> bool:
         return isinstance(translated(error, address=""), Unauthorized)  # a proxy wants credentials
     except grpc.aio.UsageError:
         return False
+    except asyncio.CancelledError as error:
+        without_call(error)
+        raise
     return True
+
+
+class _EndedCall:
+    """Replaces the call of an ended stream, which may stay in memory. See `without_call`."""
+
+    def done(self) -> bool:
+        return True
+
+    def cancel(self) -> None:
+        return
+
+    async def read(self) -> NoReturn:
+        raise asyncio.InvalidStateError
+
+    async def write(self, _frame: bytes) -> NoReturn:
+        raise asyncio.InvalidStateError
 
 
 class Stream:
@@ -129,30 +161,42 @@ class Stream:
         """Whether the stream's gRPC call has received any frame since the stream was opened."""
         return self.frames_read > 0
 
+    @property
+    def broker_waited_s(self) -> float:
+        """How long the broker's frames have waited for a link that was delivering earlier ones."""
+        return 0.0
+
     async def broker_responds(self, within_s: float) -> bool:
         """Return whether the broker responds to a separate call on the same connection."""
         return await responds(self._channel, within_s)
 
     async def write(self, frame: bytes) -> None:
         """Send a frame, and wait until the transport has accepted it."""
+        before = cancellations()
         try:
             await self._call.write(frame)
         except grpc.aio.AioRpcError as error:
             raise translated(error, self.address) from error
         except asyncio.InvalidStateError as error:
-            raise LinkLost(f"{self.address}: the stream has ended") from error
+            raise LinkLost(f"{self.address}: the stream has ended") from without_call(error)
         except asyncio.CancelledError as error:
-            raise cancelled(error, self.address) from None
+            raise cancelled(error, self.address, before) from None
 
     async def read(self) -> bytes:
         """Wait for the next frame."""
+        before = cancellations()
         try:
             frame = await self._call.read()
         except grpc.aio.AioRpcError as error:
+            self.close()
             raise translated(error, self.address) from error
+        except asyncio.InvalidStateError as error:
+            raise LinkLost(f"{self.address}: the stream has ended") from error
         except asyncio.CancelledError as error:
-            raise cancelled(error, self.address) from None
+            self.close()
+            raise cancelled(error, self.address, before) from None
         if not isinstance(frame, bytes):
+            self.close()
             raise LinkLost(f"{self.address}: the broker closed the stream")
         self.frames_read += 1
         return frame
@@ -165,3 +209,4 @@ class Stream:
     def close(self) -> None:
         """Cancel the stream."""
         self._call.cancel()
+        self._call = _EndedCall()

@@ -451,7 +451,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if (newest := self._acknowledger.newest) is None:
             return
         try:
-            async with timeout_after(self._connections.settings.operation_timeout_s):
+            async with self._reply_timeout():
                 await newest
         except TimeoutError as error:
             raise OperationTimeout(

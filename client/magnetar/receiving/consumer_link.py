@@ -24,7 +24,8 @@ from magnetar.errors import (
 )
 from magnetar.links.connection import CONSUME, Connections
 from magnetar.links.kept_link import KeptLink
-from magnetar.links.stream import Stream
+from magnetar.links.reply_timeout import ReplyTimeout
+from magnetar.links.stream import LinkLost, Stream
 from magnetar.message import Message, cluster_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
@@ -78,6 +79,7 @@ class ConsumerLink(KeptLink):
         self._damage: list[MagnetarError] = []
         self._closed_by_broker = False
         self._link_error: MagnetarError | None = None
+        self._has_lost_connection = False
         self._assigned_name = ""
         """The name that the broker gave this consumer."""
         self._return_token = ""
@@ -349,7 +351,7 @@ class ConsumerLink(KeptLink):
         self._unsent.append(fill_with_id)
         self._wake()
         try:
-            async with timeout_after(self._connections.settings.operation_timeout_s):
+            async with self._reply_timeout():
                 return await future
         except TimeoutError as error:
             raise OperationTimeout("the broker did not respond in time") from error
@@ -357,6 +359,9 @@ class ConsumerLink(KeptLink):
             self._requests.pop(request_id, None)
             if fill_with_id in self._unsent:
                 self._unsent.remove(fill_with_id)
+
+    def _reply_timeout(self) -> ReplyTimeout:
+        return ReplyTimeout(self._stream, self._connections.settings.operation_timeout_s)
 
     def _next_request_id(self) -> int:
         self._last_request_id += 1
@@ -482,6 +487,7 @@ class ConsumerLink(KeptLink):
 
     def _was_last_stream(self, error: MagnetarError) -> bool:
         self._link_error = error
+        self._has_lost_connection |= isinstance(error, LinkLost)
         if self._closed_by_broker:
             self._finish(AlreadyClosed("the consumer is closed"))
         return self._closed_by_broker

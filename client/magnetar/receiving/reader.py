@@ -262,7 +262,8 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
     @property
     def _wants_own_call(self) -> bool:
         # A lone reader mostly replays full frames, which a shared call would only copy twice more.
-        return self._topic.partition < 0
+        # But only a shared call is paced, and a slow link breaks the connection of any other.
+        return self._topic.partition < 0 and not self._has_lost_connection
 
     def _open_request(self) -> pb.OpenConsumer:
         opening = pb.OpenConsumer(

@@ -110,6 +110,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """The writing task's stream, if it is part of a Multiplex call."""
         self._sends_soon = False
         """Whether that call will run `_send_without_task`."""
+        self._batch_timer: asyncio.TimerHandle | None = None
+        """Runs when the open batch may follow those in flight to a distant broker."""
         self._failures = Failures()
         self._close_requested = self._close_sent = self._had_transaction = False
         self._next_request: bytes | None = None
@@ -663,7 +665,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         return True
 
     def _serve(self, stream: Stream) -> tuple[Coroutine[Any, Any, NoReturn], ...]:
-        return self._write(stream), self._read(stream), self._watch_expiry()
+        return self._write(stream), self._read(stream), self._watch_expiry(stream)
 
     @property
     def _progress(self) -> int:
@@ -706,7 +708,10 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     async def _write(self, stream: Stream) -> NoReturn:
         core = self._core
-        self._substream = stream.substream if isinstance(stream, MultiplexedStream) else None
+        self._substream = None
+        if isinstance(stream, MultiplexedStream):
+            self._substream = stream.substream
+            core.round_trip_s = stream.round_trip_s
         self._sends_soon = False
         while True:
             if self._next_request is not None:
@@ -728,6 +733,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
             if self._keep_alive.take_due():
                 await stream.write(b"")
                 continue
+            self._wake_for_next_batch()
             await self._until_woken()
             self._writer_woken.wake()
 
@@ -747,6 +753,19 @@ class Producer(KeptLink, Closable, Generic[Content]):
             return
         if self._core.sendable:
             waker.set_result(None)
+        else:
+            self._wake_for_next_batch()
+
+    def _wake_for_next_batch(self) -> None:
+        if self._batch_timer is None and (left_s := self._core.seconds_to_next_batch()) is not None:
+            self._batch_timer = asyncio.get_running_loop().call_later(left_s, self._on_batch_timer)
+
+    def _on_batch_timer(self) -> None:
+        self._batch_timer = None
+        if self._core.seconds_to_next_batch():
+            self._wake_for_next_batch()
+        elif self._core.sendable:
+            self._wake()
 
     def _log_sent(self, batches: list[bytes]) -> None:
         for request in map(request_id.of_batch, batches):
@@ -768,7 +787,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             self._held_up = None
             self._on_receipt(receipt, None)
 
-    async def _watch_expiry(self) -> NoReturn:
+    async def _watch_expiry(self, stream: Stream) -> NoReturn:
+        substream = stream.substream if isinstance(stream, MultiplexedStream) else None
         while True:
             left_s = self._core.seconds_to_expiry()
             if left_s is None and self._waker is not None:
@@ -777,6 +797,9 @@ class Producer(KeptLink, Closable, Generic[Content]):
             await self._connections.clock.sleep(
                 1.0 if left_s is None else max(min(left_s, 1.0), 0.01)
             )
+            if substream is not None and substream.waited_s:
+                self._core.waited_for_link(substream.waited_s)
+                substream.waited_s = 0.0
             expired = self._core.expire(self._held_up)
             if expired:
                 self._report_settled(expired)
@@ -835,9 +858,11 @@ class Producer(KeptLink, Closable, Generic[Content]):
 
     def _wake(self) -> None:
         waker, core = self._waker, self._core
-        if waker is None or waker.done() or not (self._keep_alive.due or core.sendable):
+        if waker is None or waker.done():
             return
-        if (
+        if not (self._keep_alive.due or core.sendable):
+            self._wake_for_next_batch()
+        elif (
             self._substream is None
             or self._keep_alive.due
             or self._had_transaction

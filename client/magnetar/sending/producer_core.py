@@ -60,6 +60,10 @@ SLOW_RECEIPT_S = 2.0
 An overloaded broker would otherwise spend its time on batches that have already timed out.
 """
 MIN_BATCHES_IN_FLIGHT = 4
+LONG_ROUND_TRIP_S = 0.025
+"""From this round trip on, a batch that is not full does not wait for the one in flight."""
+BATCHES_PER_ROUND_TRIP = 8
+"""How many such batches are spread over a long round trip."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +120,10 @@ class ProducerCore:
         """By how much slow receipts have lowered `batches_in_flight`."""
         self._in_flight: deque[Batch] = deque()
         self._linked = False
+        self.round_trip_s = 0.0
+        """The connection's round trip. The caller sets it, and a quicker receipt lowers it."""
+        self._spacing_s = 0.0
+        """The time between batches that are not full, or 0 if the round trip is short."""
         self._next_sequence_id: int | None = None
         self._last_added = -1
         self._last_acknowledged = -1
@@ -424,6 +432,7 @@ class ProducerCore:
         """Handle a new connection, on which all pending batches are resent, oldest first."""
         self._back_to_queue()
         self._linked = True
+        self.round_trip_s = self._spacing_s = 0.0
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
         self.max_message_bytes = max_message_bytes or self.max_message_bytes
         self.paced(0, 0, throttled=False)
@@ -508,7 +517,15 @@ class ProducerCore:
         if self._queue or self._open is None:
             return bool(self._queue)
         eager = self.limits.eager_batches + (self._open.size_bytes >= self.limits.eager_bytes)
-        return in_flight < eager
+        return in_flight < eager or self.seconds_to_next_batch() == 0
+
+    def seconds_to_next_batch(self) -> float | None:
+        """Return when the open batch may follow those in flight, or None if it needs a receipt."""
+        if not self._spacing_s or self._open is None or self._queue:
+            return None
+        if not 0 < len(self._in_flight) <= BATCHES_PER_ROUND_TRIP:  # or else the broker is slow
+            return None
+        return max(self._in_flight[-1].sent_s + self._spacing_s - self._clock.monotonic_s(), 0)
 
     def next_batches(self) -> list[bytes]:
         """Return the batches for the next frame, or an empty list if none can be sent now."""
@@ -572,6 +589,8 @@ class ProducerCore:
         if parts:
             batch.stored_parts = tuple(sorted({*batch.stored_parts, *parts}))
         if error is None:
+            if self.round_trip_s >= LONG_ROUND_TRIP_S:
+                self._adjust_spacing(self._clock.monotonic_s() - batch.sent_s)
             if self._withheld_batches or len(self._in_flight) > MIN_BATCHES_IN_FLIGHT:
                 self._adjust_in_flight(self._clock.monotonic_s() - batch.sent_s)
             return self._settle(batch, (ledger_id, entry_id))
@@ -592,6 +611,12 @@ class ProducerCore:
         if isinstance(error, (*LINK_ERRORS, TopicTerminated, ProducerFenced)):
             raise error
         return self._settle(batch, error)
+
+    def _adjust_spacing(self, delay_s: float) -> None:
+        """Receipts alone would make a slow disk look far, and the caller's sample a busy moment."""
+        self.round_trip_s = min(self.round_trip_s, delay_s)
+        is_long = self.round_trip_s >= LONG_ROUND_TRIP_S
+        self._spacing_s = self.round_trip_s / BATCHES_PER_ROUND_TRIP if is_long else 0.0
 
     def _adjust_in_flight(self, delay_s: float) -> None:
         left_s = self.seconds_to_expiry()
@@ -690,6 +715,17 @@ class ProducerCore:
             return None
         since_s = max(oldest.created_s, self._throttled_until_s)
         return since_s + self.send_timeout_s - self._clock.monotonic_s()
+
+    def waited_for_link(self, waited_s: float) -> None:
+        """Take a time in which a slow link was delivering bytes off the age of each message."""
+        now_s = self._clock.monotonic_s()
+        if self._throttled_until_s < now_s:
+            self._throttled_until_s = min(self._throttled_until_s + waited_s, now_s)
+        for batch in self._in_flight:
+            latest_s = max(now_s - self.round_trip_s, batch.sent_s)
+            batch.sent_s = min(batch.sent_s + waited_s, latest_s)
+        for batch in (*self._in_flight, *self._queue, *filter(None, [self._open])):
+            batch.created_s = min(batch.created_s + waited_s, now_s)
 
     def expire(self, reason: MagnetarError | None = None) -> list[Batch]:
         """Fail all pending messages if the oldest has reached the send timeout.

@@ -9,6 +9,7 @@ Its schema is in `proto/magnetar/wire`.
 - `multiplex`: many streams in one call, each with its own flow control.
 - `shared_payloads`: sends the equal payloads of many streams as one.
 - `link_window`: limits the bytes in flight by what a network path delivers.
+- `pacing`: limits what such a call has in flight, so that a slow link stays open.
 - `lookup_topics`: the feature name and the limit of the call that looks up many topics.
 - `errors`: converts between exceptions and wire errors.
 - `schemas`: converts schemas to and from their messages.

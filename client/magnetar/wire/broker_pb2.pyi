@@ -631,12 +631,31 @@ class MultiplexFrame(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     WINDOW_REDUCTIONS_FIELD_NUMBER: _builtins.int
     SHARED_PAYLOADS_FIELD_NUMBER: _builtins.int
+    IS_PACED_FIELD_NUMBER: _builtins.int
+    WANTS_RECEIPT_FIELD_NUMBER: _builtins.int
+    RECEIPTS_FIELD_NUMBER: _builtins.int
+    IS_UNFINISHED_FIELD_NUMBER: _builtins.int
+    WAITED_MS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payloads, concatenated. Each is one request or reply of its stream's method."""
     keep_alive_ms: _builtins.int
     """In the first frame of each side: the requested and the confirmed interval between empty frames.
     The streams themselves need none, unless they are relayed.
     """
+    is_paced: _builtins.bool
+    """In the first frame of each side: the client asks for pacing, and the broker confirms it. Only
+    then may the fields below be used. Each side then limits its bytes in flight by the receipts.
+    """
+    wants_receipt: _builtins.bool
+    """The receiver answers at once, even if it has not read the payloads."""
+    receipts: _builtins.int
+    """How many more frames with `wants_receipt` have arrived."""
+    is_unfinished: _builtins.bool
+    """The last payload is only a part, which its stream's next payload continues. Until that one is
+    finished or its stream is closed, no other stream may have an unfinished payload.
+    """
+    waited_ms: _builtins.int
+    """For how much longer the sender's payloads have waited for receipts."""
     @_builtins.property
     def stream_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The stream of each payload."""
@@ -689,10 +708,15 @@ class MultiplexFrame(_message.Message):
         error: Global___Error | None = ...,
         window_reductions: _abc.Mapping[_builtins.int, _builtins.int] | None = ...,
         shared_payloads: _abc.Iterable[Global___SharedPayload] | None = ...,
+        is_paced: _builtins.bool = ...,
+        wants_receipt: _builtins.bool = ...,
+        receipts: _builtins.int = ...,
+        is_unfinished: _builtins.bool = ...,
+        waited_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "shared_payloads", b"shared_payloads", "stream_ids", b"stream_ids", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "is_paced", b"is_paced", "is_unfinished", b"is_unfinished", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "receipts", b"receipts", "shared_payloads", b"shared_payloads", "stream_ids", b"stream_ids", "waited_ms", b"waited_ms", "wants_receipt", b"wants_receipt", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,11 +3,14 @@
 Whatever the streams write while the previous frame is being sent leaves in one `MultiplexFrame`.
 Each stream has its own window, so a stream whose reader has paused holds up no other. This module
 does no I/O: the caller passes received frames to `deliver`, and a write function to `send_forever`.
+
+In a paced call, payloads that exceed the call's window are held, and leave in parts.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import copy_context
@@ -16,18 +19,25 @@ from typing import Final, NoReturn
 
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import InvalidFrame
+from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_single, encode_multiplex, encode_single
 from magnetar.wire.link_window import MIN_PART_BYTES
+from magnetar.wire.options import MAX_FRAME_BYTES
+from magnetar.wire.pacing import (
+    PAYLOAD_OVERHEAD_BYTES,
+    SMALL_PAYLOAD_BYTES,
+    HeldPayloads,
+    SendWindow,
+)
 from magnetar.wire.shared_payloads import MAX_SHARED_BYTES, SharedPayloads, unshared
 
 MULTIPLEX_FEATURE: Final = "multiplex"
 MULTIPLEX_REPLICATE_FEATURE: Final = "multiplex-replicate"
+MULTIPLEX_PACING_FEATURE: Final = "multiplex-pacing"
 MAX_STREAMS: Final = 16_384
 WINDOW_BYTES: Final = 4 << 20
 MIN_WINDOW_BYTES: Final = 128 << 10
-PAYLOAD_OVERHEAD_BYTES: Final = 64
-"""The bytes added to each payload's length, so that empty payloads use up the window too."""
 WINDOW_UPDATE_BYTES: Final = WINDOW_BYTES // 8
 FRAME_BYTES: Final = 256 << 10
 """The max size of the payloads in one frame. A larger payload gets a frame of its own.
@@ -39,7 +49,6 @@ CLIENT_FRAME_BYTES: Final = 1 << 20
 
 With `FRAME_BYTES`, twelve busy producers published a fifth less than with a call each.
 """
-SMALL_PAYLOAD_BYTES: Final = 4 << 10
 FRAME_PAYLOADS: Final = 48
 """A frame holds this many payloads, or one for every second stream if that is more.
 
@@ -68,7 +77,9 @@ class Substream:
         "_window_bytes",
         "ended",
         "keep",
+        "parts",
         "stream_id",
+        "waited_s",
         "wanted_window",
     )
 
@@ -76,6 +87,10 @@ class Substream:
         self._multiplexer = multiplexer
         self.stream_id = stream_id
         self.ended = False
+        self.waited_s = 0.0
+        """How long this stream's payloads were held, counted up to the latest receipt."""
+        self.parts: bytearray | None = None
+        """What has arrived of an unfinished payload."""
         self._received: deque[bytes] = deque()
         self._reader: asyncio.Future[None] | None = None
         self._handler: Callable[[bytes], bool] | None = None
@@ -112,7 +127,7 @@ class Substream:
             return
         # Receipts, acknowledgements and openings must not wait for the turns of all busy streams.
         passes = len(payload) <= SMALL_PAYLOAD_BYTES and self._last_frame <= multiplexer.sent_frames
-        if passes or not multiplexer.is_full:
+        if not multiplexer.is_full or (passes and not multiplexer.holds(self.stream_id)):
             self.put(payload)
         else:
             await multiplexer.put_in_turn(self, payload)
@@ -196,8 +211,13 @@ class Substream:
         self._received.clear()
         if not self.ended:
             self._multiplexer.flush_shared(self.stream_id)
-            self._multiplexer.next_frame().close.append(self.stream_id)
+            self._multiplexer.put_close(self.stream_id)
             self.end()
+
+    def cancel(self) -> None:
+        """Like `close`, but discard the payloads that a paced call still holds."""
+        self._multiplexer.discard_held(self.stream_id)
+        self.close()
 
     # The methods of a gRPC call that `magnetar.links.renewals` uses.
 
@@ -222,6 +242,9 @@ class Substream:
                 f"stream {self.stream_id} exceeded its window; wait for a window update before"
                 " sending more"
             )
+        if self.parts is not None:
+            payload = b"".join((self.parts, payload))
+            self.parts = None
         self._receive_window -= len(payload) + PAYLOAD_OVERHEAD_BYTES
         if self._handler and (reader := self._reader) and not reader.done():
             try:
@@ -240,6 +263,17 @@ class Substream:
             self.receive_headers({})
         self._wake_reader()
 
+    def receive_part(self, part: bytes) -> None:
+        """Keep a part of a payload. Raises InvalidFrame if the payload is too large."""
+        if self.parts is None:
+            self.parts = bytearray()
+        if len(self.parts) + len(part) > MAX_FRAME_BYTES:
+            raise InvalidFrame(
+                f"stream {self.stream_id} sent over {MAX_FRAME_BYTES:,} bytes in parts; send"
+                " smaller payloads"
+            )
+        self.parts += part
+
     def receive_headers(self, headers: Mapping[str, str]) -> None:
         self._headers = headers
         self._changes.wake()
@@ -252,7 +286,7 @@ class Substream:
     def end(self) -> None:
         """End the stream without notifying the peer. Unread payloads can still be read."""
         self.ended, self._handler = True, None
-        self.keep = self.wanted_window = None
+        self.keep = self.wanted_window = self.parts = None
         self._multiplexer.remove(self)
         self._wake_reader()
         self._changes.wake()
@@ -275,6 +309,11 @@ class _QueuedFrame:
         self.payloads: list[bytes] = []
         self.size_bytes = 0
         self.is_ended = False
+
+    def fields(self) -> pb.MultiplexFrame:
+        if self.frame is None:
+            self.frame = pb.MultiplexFrame()
+        return self.frame
 
     def encode(self) -> bytes:
         if self.frame is None and len(self.payloads) == 1:
@@ -299,6 +338,7 @@ class Multiplexer:
         self.create_future = asyncio.get_running_loop().create_future
         self._queue: deque[_QueuedFrame] = deque()
         self.queued_bytes = 0
+        """The size of the queued frames and of the held payloads."""
         self.sent_frames = 0
         """The number of frames that have left the queue."""
         self._waiting: dict[Substream, tuple[bytes, asyncio.Future[None]]] = {}
@@ -307,6 +347,22 @@ class Multiplexer:
         self._flushes = Waiters()
         self._before_sending: deque[Callable[[], None]] = deque()
         self._shared: SharedPayloads | None = None
+        self._window: SendWindow | None = None
+        self._room_bytes = math.inf
+        """The size up to which payloads are queued and not held. It is 0 while any is held."""
+        self._held = HeldPayloads()
+        self._held_since_s = 0.0
+        self._closing: set[int] = set()
+        """The closed streams that still have held payloads."""
+        self._unfinished: Substream | None = None
+        """The stream that received the latest part."""
+        self.peer_waited_s = 0.0
+        """How long the peer has held payloads, as far as it has reported."""
+
+    def start_pacing(self, clock: Clock) -> None:
+        """Limit the bytes in flight from now on. The peer must have agreed."""
+        self._window = SendWindow(clock)
+        self._room_bytes = self._window.room_bytes
 
     def put_shared(self, stream_id: int, payload: bytes) -> None:
         if self._shared is None:
@@ -353,10 +409,7 @@ class Multiplexer:
 
         Calling this and setting nothing sends a keep-alive.
         """
-        last = self._queue[-1] if self._queue else self._queue_frame()
-        if last.frame is None:
-            last.frame = pb.MultiplexFrame()
-        return last.frame
+        return (self._queue[-1] if self._queue else self._queue_frame()).fields()
 
     @property
     def is_full(self) -> bool:
@@ -366,6 +419,9 @@ class Multiplexer:
     def put(self, stream_id: int, payload: bytes) -> int:
         """Queue a payload, and return the number of its frame, counting from 1."""
         size_bytes = len(payload) + PAYLOAD_OVERHEAD_BYTES
+        if self.queued_bytes + size_bytes > self._room_bytes:
+            self._hold(stream_id, payload)
+            return self.sent_frames
         last = self._queue[-1] if self._queue else self._queue_frame()
         if (count := len(last.payloads)) and (
             count >= self._frame_payloads
@@ -378,6 +434,77 @@ class Multiplexer:
         last.size_bytes += size_bytes
         self.queued_bytes += size_bytes
         return self.sent_frames + len(self._queue)
+
+    def put_close(self, stream_id: int) -> None:
+        """Tell the peer that a stream has ended, after its last payload."""
+        if self.holds(stream_id):
+            self._closing.add(stream_id)
+        else:
+            self.next_frame().close.append(stream_id)
+
+    def holds(self, stream_id: int) -> bool:
+        """Return whether a payload of the stream waits for the window of a paced call."""
+        return stream_id in self._held.streams
+
+    def discard_held(self, stream_id: int) -> None:
+        if self.holds(stream_id):
+            self.queued_bytes -= self._held.size_bytes
+            self._held.discard(stream_id)
+            self.queued_bytes += self._held.size_bytes
+            self._closing.discard(stream_id)
+            self._queue_frame()  # the last one may end with a part, which no payload may follow
+
+    def _hold(self, stream_id: int, payload: bytes) -> None:
+        assert self._window is not None
+        if not self._held.streams:
+            self._held_since_s = self._window.clock.monotonic_s()
+        self._held.add(stream_id, payload)
+        self.queued_bytes += len(payload) + PAYLOAD_OVERHEAD_BYTES
+        self._release(self._window)
+
+    def _release(self, window: SendWindow) -> None:
+        """Queue what the window allows, in a few frames, because each has a fixed cost."""
+        held = self._held
+        while held.streams:
+            room_bytes = window.room_bytes - self.queued_bytes + held.size_bytes
+            if room_bytes < window.size_bytes // 4:
+                if window.unrequested_bytes:
+                    self.next_frame()  # it will ask for a receipt
+                break
+            self._queue_held(min(room_bytes, window.size_bytes // 2, self._frame_bytes))
+        self._room_bytes = 0 if held.streams else window.room_bytes
+
+    def _queue_held(self, limit_bytes: int) -> None:
+        queued = self._queue_frame()
+        held_bytes = self._held.size_bytes
+        for stream_id, data, is_unfinished in self._held.take(limit_bytes):
+            queued.stream_ids.append(stream_id)
+            queued.payloads.append(data)
+            if is_unfinished:
+                queued.fields().is_unfinished = True
+            elif stream_id in self._closing and not self.holds(stream_id):
+                self._closing.remove(stream_id)
+                queued.fields().close.append(stream_id)
+        queued.size_bytes = held_bytes - self._held.size_bytes
+
+    def _count_sent(self, window: SendWindow, queued: _QueuedFrame) -> None:
+        holds_more = bool(self._held.streams)
+        if window.sent(queued.size_bytes, holds_more=holds_more):
+            queued.fields().wants_receipt = True
+        self._room_bytes = 0 if holds_more else window.room_bytes
+
+    def _apply_receipts(self, window: SendWindow, receipts: int) -> None:
+        window.confirmed(receipts)
+        waited_s = 0.0
+        if self._held.streams:
+            waited_s = window.clock.monotonic_s() - self._held_since_s
+            self._held_since_s += waited_s
+            for stream in {*map(self.streams.get, self._held.streams), *self._waiting}:
+                if stream is not None:
+                    stream.waited_s += waited_s
+        self._release(window)
+        if waited_ms := int(waited_s * 1000):
+            self.next_frame().waited_ms += waited_ms
 
     def call_before_sending(self, callback: Callable[[], None]) -> None:
         """See `Substream.call_before_sending`."""
@@ -393,6 +520,8 @@ class Multiplexer:
 
     def _admit_waiting(self) -> None:
         """Queue the payloads that fit, and at least one, so that small ones cannot starve them."""
+        if self._held.in_order and self.queued_bytes > self._frame_bytes:
+            return
         while self._waiting:
             stream = next(iter(self._waiting))
             payload, queued = self._waiting.pop(stream)
@@ -420,6 +549,8 @@ class Multiplexer:
             queued = self._queue.popleft()
             self.queued_bytes -= queued.size_bytes
             self.sent_frames += 1
+            if self._window is not None:
+                self._count_sent(self._window, queued)
             self._admit_waiting()
             encoded = queued.encode()
             del queued
@@ -437,9 +568,20 @@ class Multiplexer:
     def deliver(self, frame: pb.MultiplexFrame, payloads: Sequence[bytes]) -> None:
         """Pass a received frame to the streams, except for its field `open`.
 
-        Raises InvalidFrame if the peer has exceeded a window.
+        Raises InvalidFrame if the peer has exceeded a window, or has broken a rule of pacing.
         """
         streams = self.streams
+        stream_ids = frame.stream_ids[:]
+        continued = None
+        if self._window is not None:
+            if frame.wants_receipt:
+                self.next_frame().receipts += 1
+            if frame.receipts:
+                self._apply_receipts(self._window, frame.receipts)
+            self.peer_waited_s += frame.waited_ms / 1000
+        if frame.is_unfinished and payloads:
+            continued = stream_ids.pop(), payloads[-1]
+            payloads = payloads[:-1]
         if frame.window_reductions:
             for stream_id, size_bytes in frame.window_reductions.items():
                 if stream := streams.get(stream_id):
@@ -454,18 +596,35 @@ class Multiplexer:
             for stream_id, payload in unshared(frame.shared_payloads, MAX_STREAMS):
                 if stream := streams.get(stream_id):
                     stream.receive(payload)
-        for stream_id, payload in zip(frame.stream_ids[:], payloads, strict=True):
+        for stream_id, payload in zip(stream_ids, payloads, strict=True):
             if stream := streams.get(stream_id):
                 stream.receive(payload)
         for stream_id in frame.close:
+            self.discard_held(stream_id)
             if stream := streams.get(stream_id):
                 stream.end()
+        if continued is not None and (stream := streams.get(continued[0])):
+            self._deliver_part(stream, continued[1])
+
+    def _deliver_part(self, stream: Substream, part: bytes) -> None:
+        other = self._unfinished
+        if other is not None and other is not stream and other.parts is not None:
+            raise InvalidFrame(
+                f"stream {stream.stream_id} sent a part while stream {other.stream_id} has an"
+                " unfinished payload; finish that one first"
+            )
+        self._unfinished = stream
+        stream.receive_part(part)
 
     def end(self) -> None:
         """End all streams, because the call is ending. Their queued payloads can still be sent."""
         if self._shared is not None:
             self._shared.flush()
             self._shared = None
+        while self._held.streams:  # no further receipt will be read
+            self._queue_held(self._frame_bytes)
+        self._window = self._unfinished = None
+        self._room_bytes = math.inf
         for stream in list(self.streams.values()):
             if not stream.ended:
                 stream.end()

@@ -20,6 +20,12 @@ This is the timeout that detects a frozen peer, and gRPC's default of one minute
 that. A very short value would close busy connections, because a ping waits behind the data that is
 already queued.
 """
+SERVER_KEEPALIVE_TIME_MS: Final = 10_000
+SERVER_PING_TIMEOUT_MS: Final = 3 * PING_TIMEOUT_MS
+"""The two add up to the time after which a broker closes the connection of a frozen client.
+
+A client that does not pace its calls gives up on a full link first, after `PING_TIMEOUT_MS`.
+"""
 
 LOOKAHEAD_BYTES: Final = 4 << 20
 """How much gRPC receives for a call that is not being read."""
@@ -88,6 +94,7 @@ SERVER_OPTIONS: Final[ChannelOptions] = (
     # Clients ping to detect a silent broker, more often than gRPC allows by default.
     ("grpc.http2.min_ping_interval_without_data_ms", KEEPALIVE_TIME_MS // 3),
     ("grpc.http2.max_ping_strikes", 0),
-    ("grpc.keepalive_time_ms", 4 * KEEPALIVE_TIME_MS),
+    ("grpc.keepalive_time_ms", SERVER_KEEPALIVE_TIME_MS),
     ("grpc.keepalive_timeout_ms", 2 * KEEPALIVE_TIMEOUT_MS),
+    ("grpc.http2.ping_timeout_ms", SERVER_PING_TIMEOUT_MS),
 )

@@ -1,4 +1,4 @@
-"""Brokers accept the HTTP/2 pings that clients send."""
+"""The HTTP/2 pings of clients and brokers."""
 
 from __future__ import annotations
 
@@ -7,8 +7,16 @@ import asyncio
 import grpc
 import pytest
 
-from magnetar.wire.options import CLIENT_OPTIONS
+from magnetar.wire.options import CLIENT_OPTIONS, SERVER_OPTIONS
 from tests.client.memory_broker import MemoryCluster
+
+
+def test_a_broker_gives_up_on_a_frozen_client_in_the_time_that_the_manual_gives() -> None:
+    server = dict(SERVER_OPTIONS)
+    timeout_ms = server["grpc.http2.ping_timeout_ms"]  # gRPC applies no other one to a ping
+
+    assert server["grpc.keepalive_time_ms"] + timeout_ms == 40_000
+    assert timeout_ms > 2 * dict(CLIENT_OPTIONS)["grpc.http2.ping_timeout_ms"]
 
 
 @pytest.mark.extended

@@ -48,6 +48,47 @@ def test_slow_receipts_lower_the_batches_in_flight_and_quick_ones_restore_them()
     assert [*map(round_trip, delays_s)] == [64, 64, 4, 8, 16, 32, 64, 1]
 
 
+def steady_batches(round_trip_s: float, receipt_s: float) -> list[int]:
+    """Add a message each millisecond without receipts, and return the sizes of the sent batches."""
+    core = opened()
+    core.opened("p", 1, -1, max_message_bytes=1 << 20)
+    core.round_trip_s = round_trip_s
+    core.add(b"x")
+    core.next_batches()
+    core._clock.now_s += receipt_s
+    core.receipt(0, 1, 1, 1)
+    sent = []
+    for _ in range(200):
+        core.add(b"x")
+        sent += core.next_batches()
+        core._clock.now_s += 0.001
+    return [EntryView(batch).count for batch in sent]
+
+
+def test_small_batches_are_spread_over_a_long_round_trip() -> None:
+    assert steady_batches(round_trip_s=0.1, receipt_s=0.11) == [1] + 8 * [13]
+
+
+@pytest.mark.parametrize(("round_trip_s", "receipt_s"), [(0.001, 0.1), (0.1, 0.001)])
+def test_a_slow_disk_or_a_slow_start_makes_no_smaller_batches(round_trip_s, receipt_s) -> None:
+    assert steady_batches(round_trip_s, receipt_s) == [1]
+
+
+def test_the_send_timeout_is_paused_only_while_a_link_delivers() -> None:
+    core = opened(ProducerLimits(batching=False, batches_in_flight=1), send_timeout_s=30)
+    core.add(b"in flight")
+    core.add(b"queued")
+    core.next_batches()
+    core._clock.now_s += 100
+
+    core.waited_for_link(90)
+    assert core.seconds_to_expiry() == 20
+    core.receipt(0, 1, 1, 1)
+    assert core.seconds_to_expiry() == 20
+    core._clock.now_s += 20
+    assert len(core.expire()) == 1
+
+
 def test_below_the_eager_depth_everything_goes_at_once_then_it_collects() -> None:
     core = opened(ProducerLimits(eager_batches=2))
     for _ in range(5):

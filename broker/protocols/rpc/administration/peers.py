@@ -21,8 +21,9 @@ from broker.service.administration.limits import CONNECT_TIMEOUT_S
 from broker.service.administration.operation_values import PeerAdministration
 from broker.service.administration.routing import OwnerUnreachable
 from magnetar.admin.transport import SERVICE, Transport
-from magnetar.concurrency.timeouts import timeout_after
+from magnetar.concurrency.timeouts import cancellations, timeout_after
 from magnetar.errors import ConnectionFailed, NotSupported, OperationTimeout
+from magnetar.links.stream import without_call
 
 MAX_CHANNELS: Final = 64
 """The limit on open channels. Above it, idle channels are closed, least recently used first."""
@@ -46,6 +47,8 @@ class Peers:
         self.timeout_s = timeout_s
         self._access = access
         self._channels: OrderedDict[str, _Peer] = OrderedDict()
+        self._retired: set[_Peer] = set()
+        """Channels that take no new calls. Each is closed when its last call ends."""
 
     def __call__(self, address: str) -> PeerAdministration:
         transport = self.transport(address)
@@ -75,22 +78,26 @@ class Peers:
         return forwarding_metadata(self._access(), require_principal())
 
     async def close_idle(self) -> None:
-        """Close the least recently used idle channels while over `MAX_CHANNELS` are open."""
+        """Close the idle channels that are retired, or the oldest ones beyond `MAX_CHANNELS`."""
+        for retired in [peer for peer in self._retired if not peer.calls]:
+            self._retired.discard(retired)
+            await retired.channel.close()
         idle = [name for name, peer in self._channels.items() if not peer.calls]
         for name in idle[: max(len(self._channels) - MAX_CHANNELS, 0)]:
             await self._channels.pop(name).channel.close()
 
-    async def forget(self, address: str) -> None:
-        """Close a broker's channel, so that the next call reconnects without gRPC's backoff."""
-        found = self._channels.pop(address, None)
-        if found is not None:
-            await found.channel.close()
+    def retire(self, address: str, peer: _Peer) -> None:
+        """Let the next call reconnect without gRPC's backoff. The channel's calls continue."""
+        if self._channels.get(address) is peer:
+            self._retired.add(self._channels.pop(address))
 
     async def close(self) -> None:
         """Close all channels."""
         while self._channels:
             _, found = self._channels.popitem()
             await found.channel.close()
+        while self._retired:
+            await self._retired.pop().channel.close()
 
 
 class _Peer:
@@ -114,6 +121,7 @@ class _ForwardingTransport:
         request.forwarded = True  # type: ignore[attr-defined]
         peer = self._peers.peer(self._address)
         peer.calls += 1
+        before = cancellations()
         try:
             await self._connect(peer)
             invoke: Any = peer.channel.unary_unary(f"/{SERVICE}/{method}")
@@ -124,6 +132,7 @@ class _ForwardingTransport:
             )
             return reply
         except grpc.aio.AioRpcError as error:
+            without_call(error)
             if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
                 raise OperationTimeout(
                     f"broker {self._address} did not respond to {method} in time; the outcome of"
@@ -133,16 +142,18 @@ class _ForwardingTransport:
                 raise NotSupported(
                     f"the broker at {self._address} runs a release without {method}; upgrade it"
                 ) from error
-            await self._peers.forget(self._address)
+            self._peers.retire(self._address, peer)
             raise ConnectionFailed(
                 f"the connection to {self._address} was lost during {method}: {error.details()};"
                 " the outcome of the call is unknown"
             ) from error
-        except (asyncio.CancelledError, grpc.aio.UsageError) as error:
-            task = asyncio.current_task()
-            if task is not None and task.cancelling():
+        except grpc.aio.UsageError as error:  # the pool was closed before the call began
+            raise self._unreachable() from error
+        except asyncio.CancelledError as error:
+            without_call(error)
+            if cancellations() > before:
                 raise
-            # Another call failed and closed the channel.
+            # The pool was closed during the call.
             raise ConnectionFailed(
                 f"the connection to {self._address} was lost during {method}; the outcome of the"
                 " call is unknown"
@@ -156,5 +167,8 @@ class _ForwardingTransport:
             async with timeout_after(CONNECT_TIMEOUT_S):
                 await peer.channel.channel_ready()
         except (TimeoutError, grpc.aio.AioRpcError) as error:
-            await self._peers.forget(self._address)
-            raise OwnerUnreachable(f"the owner at {self._address} cannot be reached") from error
+            self._peers.retire(self._address, peer)
+            raise self._unreachable() from error
+
+    def _unreachable(self) -> OwnerUnreachable:
+        return OwnerUnreachable(f"the owner at {self._address} cannot be reached")

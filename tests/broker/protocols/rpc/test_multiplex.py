@@ -184,7 +184,7 @@ async def test_a_stream_is_relayed_if_a_load_balancer_leads_it_to_another_broker
         async with Client(owner.url) as client:
             await (await client.create_producer(TOPIC)).send(b"x")
 
-            assert (calls["Multiplex"], other.service.relay.streams) == (1, 1)
+            assert (calls["Multiplex"], other.service.relay.streams) == (2, 1)
 
 
 async def test_streams_reconnect_and_resend_when_their_call_is_lost():

@@ -1,0 +1,96 @@
+"""Clients behind a slow or long link."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from broker.protocols.rpc import service
+from magnetar import Client
+from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
+from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
+from tests.broker.served import served
+from tests.broker.world import TOPIC, world
+from tests.support.long_link import LongLink
+from tests.support.waiting import eventually
+
+TIMEOUT_S = 6
+RATE_BYTES = 32_000
+
+
+@asynccontextmanager
+async def client_behind(link, *, is_relayed=False, **options):
+    async with world() as made, served(made, "b1") as owner, served(made, "b2") as other:
+        await owner.node.topic()
+        target = other if is_relayed else owner
+        async with (
+            link.port_to(target.node.broker.address.port) as port,
+            Client(f"magnetar://127.0.0.1:{port}", **options) as client,
+        ):
+            client._connections.settings = replace(client._connections.settings, only_listed=True)
+            yield client
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_relayed", [False, True])
+async def test_a_message_may_take_longer_to_cross_than_any_timeout(is_relayed):
+    link = LongLink(rate_bytes=RATE_BYTES)
+    large = Random(1).randbytes(2 * TIMEOUT_S * RATE_BYTES)
+    options = {"operation_timeout_seconds": TIMEOUT_S, "keep_alive_interval_seconds": 1}
+    async with client_behind(link, is_relayed=is_relayed, **options) as client:
+        producer = await client.create_producer(TOPIC, send_timeout_millis=TIMEOUT_S * 1000)
+        consumer = await client.subscribe(TOPIC, "s")
+        streams = producer._stream, consumer._stream
+
+        await producer.send(b"small")
+        await producer.send(large)
+        await consumer.acknowledge(await consumer.receive())  # confirmed after the large one
+
+        assert (await consumer.receive()).data == large
+        assert (producer._stream, consumer._stream) == streams
+
+
+@pytest.mark.extended
+async def test_relayed_streams_share_a_few_calls():
+    async with client_behind(LongLink(), is_relayed=True) as client:
+        producers = [await client.create_producer(TOPIC) for _ in range(RELAY_CALLS + 2)]
+        await asyncio.gather(*(one.send(bytes(50_000)) for one in producers))
+
+        assert len({one._stream._call for one in producers}) == RELAY_CALLS
+
+
+async def test_a_broker_without_pacing_relays_a_stream_in_a_call_of_its_own(monkeypatch):
+    monkeypatch.setattr(service, "FEATURES", {*service.FEATURES} - {MULTIPLEX_PACING_FEATURE})
+    async with client_behind(LongLink(), is_relayed=True) as client:
+        producer = await client.create_producer(TOPIC)
+        await producer.send(b"x")
+
+        assert not isinstance(producer._stream, MultiplexedStream)
+
+
+async def test_a_reader_that_has_lost_its_connection_continues_in_a_paced_call():
+    link = LongLink()
+    async with client_behind(link) as client:
+        reader = await client.create_reader(TOPIC)
+        link.cut()
+        link.heal()
+
+        await eventually(lambda: isinstance(reader._stream, MultiplexedStream))
+
+
+@pytest.mark.extended
+async def test_a_distant_producer_sends_while_a_small_batch_is_in_flight():
+    link = LongLink(round_trip_s=0.05)
+    async with client_behind(link) as client:
+        producer = await client.create_producer(TOPIC)
+        await producer.send(b"measures the round trip")
+        link.inward.delay_s = 5
+
+        for number in (1, 2, 3):
+            producer.send(b"x")
+            await eventually(lambda number=number: len(producer._core._in_flight) == number)
+        link.inward.delay_s = 0
