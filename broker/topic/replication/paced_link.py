@@ -64,7 +64,6 @@ class PacedLink:
     async def write(self, frame: bytes, *, is_heartbeat: bool = False) -> None:
         """Send a frame without a backlog's messages. Only a large one waits, and goes first."""
         if len(frame) > self._small_bytes:
-            self.share.pass_backlogs()
             await self.write_in_turn(frame, is_live=True)
             return
         self._frames += 1
@@ -83,8 +82,9 @@ class PacedLink:
     async def write_in_turn(self, frame: bytes, *, is_live: bool) -> None:
         """Send a frame in the turn that the link has, and in as many further ones as it needs."""
         self._frames += 1
-        size_bytes = await self._turn()
-        self.share.charge(len(frame), is_live=is_live)
+        size_bytes = await self._turn(is_live=is_live, continues_frame=False)
+        if not is_live:
+            self.share.charge(len(frame))
         if len(frame) <= self._small_bytes or not self._accepts_parts:
             await self._end_turn_with(frame, has_receipt=False)
             return
@@ -93,12 +93,15 @@ class PacedLink:
             part = pb.ReplicateRequest(part=frame[start : start + size_bytes])
             await self._end_turn_with(part.SerializeToString(), has_receipt=True)
             start += size_bytes
-            size_bytes = await self._turn()
+            size_bytes = await self._turn(is_live=is_live, continues_frame=True)
         part = pb.ReplicateRequest(last_part=frame[start:])
         await self._end_turn_with(part.SerializeToString(), has_receipt=True)
 
-    async def _turn(self) -> int:
-        while not (size_bytes := self.share.turn_bytes(continues_frame=True)):
+    async def _turn(self, *, is_live: bool, continues_frame: bool) -> int:
+        share = self.share
+        while not (
+            size_bytes := share.turn_bytes(is_live=is_live, continues_frame=continues_frame)
+        ):
             self._waited_until_s = math.inf
             self._turn_begun.clear()
             await self._turn_begun.wait()

@@ -1,9 +1,9 @@
 """Decides which of a broker's links to one peer may send next, and how much. It does no I/O.
 
-All links share one window (`magnetar.wire.link_window`). While it is full, they take turns by
-start-time fair queuing: the link that has been charged least goes first. A link without a backlog
-is charged little and has some credit, so it passes the backlogs. Heartbeats and acknowledgements
-need no turn.
+All links share one window (`magnetar.wire.link_window`). While it is full, they take turns. *Live*
+links, which have no backlog, go first and in order of arrival. The others use start-time fair
+queuing: the link that has been charged least goes first. Heartbeats and acknowledgements need no
+turn.
 """
 
 from __future__ import annotations
@@ -17,12 +17,10 @@ from itertools import count
 from typing import Final
 
 from magnetar.runtime.clock import Clock
-from magnetar.wire.link_window import MIN_PART_BYTES, LinkWindow, part_bytes
+from magnetar.wire.link_window import LinkWindow, part_bytes
 
-LIVE_WEIGHT: Final = 1_000
-"""A link without a backlog may send this many bytes for each byte of a link with one."""
-CREDIT_BYTES: Final = MIN_PART_BYTES
-"""How far a link that has been idle goes before the others."""
+MAX_LIVE_TURNS: Final = 7
+"""After this many turns of live links in a row, a link with a backlog gets one."""
 FULL_AFTER_S: Final = 3.0
 """How long links must keep waiting for turns before the statistics say so."""
 RATE_PERIOD_S: Final = 10.0
@@ -51,7 +49,9 @@ class PeerPacer:
         self._flights: dict[_Flight, None] = {}
         """The counted flights of all links, oldest first."""
         self._flight_bytes = 0
-        self._waiting: list[tuple[float, int, LinkShare]] = []
+        self._live: deque[tuple[int, LinkShare]] = deque()
+        self._live_turns = 0
+        self._backlogs: list[tuple[float, int, LinkShare]] = []
         self._arrivals = count()
         self.position = 0.0
         """The charge of the link whose frame was begun last."""
@@ -76,41 +76,51 @@ class PeerPacer:
 
     @property
     def has_waiting(self) -> bool:
-        return bool(self._waiting)
+        return bool(self._live or self._backlogs)
 
     @property
     def full_rate_bytes(self) -> float | None:
         """The bytes per second that the peer receives, if the window has been full for a while."""
         now_s = self.clock.monotonic_s()
-        is_limited = self._waiting or now_s < self._limited_until_s
+        is_limited = self.has_waiting or now_s < self._limited_until_s
         if is_limited and self._marks and now_s - self._limited_since_s > FULL_AFTER_S:
             since_s, since_bytes = self._marks[0]
             return (self._delivered_bytes - since_bytes) / (now_s - since_s)
         return None
 
-    def request(self, share: LinkShare, charge: float) -> int:
-        """Queue a link for a turn. Return the number of the request, which `grant` passes back."""
+    def request(self, share: LinkShare, charge: float | None) -> int:
+        """Queue a link, which has no `charge` if it is live. Return the number of the request."""
         now_s = self.clock.monotonic_s()
         if self._flight_bytes >= self.window_bytes:
-            if now_s > self._limited_until_s and not self._waiting:
+            if now_s > self._limited_until_s and not self.has_waiting:
                 self._limited_since_s = now_s
                 self._marks.clear()
             if not self._marks or now_s - self._marks[-1][0] > RATE_PERIOD_S:
                 self._marks.append((now_s, self._delivered_bytes))
             self._limited_until_s = now_s + FULL_AFTER_S
         number = next(self._arrivals)
-        heapq.heappush(self._waiting, (charge, number, share))
+        if charge is None:
+            self._live.append((number, share))
+        else:
+            heapq.heappush(self._backlogs, (charge, number, share))
         return number
 
     def grant(self) -> None:
         """Give turns to the waiting links while the window has room."""
-        if not self._waiting:
+        if not self.has_waiting:
             return
         window_bytes = self.window_bytes
-        while self._waiting and self._flight_bytes < window_bytes:
-            charge, number, share = heapq.heappop(self._waiting)
-            if share.begin_turn(number, part_bytes(window_bytes)):
-                self.position = max(self.position, charge)
+        size_bytes = part_bytes(window_bytes)
+        while self.has_waiting and self._flight_bytes < window_bytes:
+            if self._live and not (self._backlogs and self._live_turns >= MAX_LIVE_TURNS):
+                number, share = self._live.popleft()
+                if share.begin_turn(number, size_bytes):
+                    self._live_turns += 1
+            else:
+                charge, number, share = heapq.heappop(self._backlogs)
+                if share.begin_turn(number, size_bytes):
+                    self.position = max(self.position, charge)
+                    self._live_turns = 0
 
     def add(self, flight: _Flight) -> None:
         self._flights[flight] = None
@@ -150,8 +160,9 @@ class LinkShare:
         self._turn: _Flight | None = None
         self._charged = 0.0
         self._frame_charge = 0.0
-        """The charge with which the current frame began. All its parts queue with that."""
+        """The charge with which the current frame began. Its further parts go before new frames."""
         self._request: int | None = None
+        self._is_live = False
         self._needs_waking = False
 
     @property
@@ -159,25 +170,19 @@ class LinkShare:
         """When the oldest bytes that the peer has not reported were sent, or infinity."""
         return self._flights[0].sent_s if self._flights else math.inf
 
-    def turn_bytes(self, *, continues_frame: bool = False) -> int:
+    def turn_bytes(self, *, is_live: bool, continues_frame: bool = False) -> int:
         """Return how many bytes the link may send now, or 0 if it has to wait to be woken."""
-        if self._turn is None and self._request is None and not self._is_held_up:
+        has_asked = self._request is not None and (self._is_live or not is_live)
+        if self._turn is None and not has_asked and not self._is_held_up:
             if not continues_frame:
-                self._frame_charge = max(self._charged, self._pacer.position - CREDIT_BYTES)
-            self._queue()
+                self._frame_charge = max(self._charged, self._pacer.position)
+            self._is_live = is_live
+            self._needs_waking = False
+            charge = self._frame_charge - continues_frame
+            self._request = self._pacer.request(self, None if is_live else charge)
+            self._pacer.grant()
+            self._needs_waking = True
         return 0 if self._turn is None else self._turn.size_bytes
-
-    def pass_backlogs(self) -> None:
-        """Queue for a turn as an idle link would, for a large frame without messages."""
-        if self._turn is None:
-            self._frame_charge = self._pacer.position - CREDIT_BYTES
-            self._queue()
-
-    def _queue(self) -> None:
-        self._needs_waking = False
-        self._request = self._pacer.request(self, self._frame_charge)
-        self._pacer.grant()
-        self._needs_waking = True
 
     @property
     def _is_held_up(self) -> bool:
@@ -208,12 +213,10 @@ class LinkShare:
             self._turn = None
             self._pacer.grant()
 
-    def charge(self, size_bytes: int, *, is_live: bool) -> None:
-        """Charge the link for a frame that it begins in its turn."""
+    def charge(self, size_bytes: int) -> None:
+        """Charge a link with a backlog for a frame that it begins in its turn."""
         pacer = self._pacer
-        self._charged = max(self._charged, self._frame_charge) + size_bytes / (
-            LIVE_WEIGHT if is_live else 1
-        )
+        self._charged = max(self._charged, self._frame_charge) + size_bytes
         if not pacer.has_waiting:  # nobody had to wait for it, so it owes nothing later
             pacer.position = max(pacer.position, self._charged)
 

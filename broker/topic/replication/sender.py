@@ -39,7 +39,8 @@ At this limit a new notice replaces the newest queued one, so T advances in larg
 BUSY_HEARTBEAT_FACTOR: Final = 8
 """The factor by which heartbeats are more frequent while messages flow."""
 LIVE_MS: Final = 2_000
-"""A frame whose messages are younger than this passes the backlogs of other topics."""
+LIVE_BYTES: Final = 16 << 10
+"""A topic passes others' backlogs if its unsent messages are this young, or this few."""
 SLOW_S: Final = 3.0
 """How long a frame may stay unconfirmed before the replication status reports the delay."""
 
@@ -125,6 +126,9 @@ class Sender:
         self._asked_after = self._sent.record
         self._answers: asyncio.Queue[Sequence[pb.DelayedState]] = asyncio.Queue(1)
         self._changes_due = self._frame_due = True
+        self._is_live = replica.log.index.bytes_from(self._cursor.ordinal) <= LIVE_BYTES
+        self._live_below = replica.end.ordinal if self._is_live else 0
+        """The end of the few messages that an outage has left, which count as live too."""
         self.in_flight: deque[PendingFrame] = deque()
 
     @property
@@ -262,8 +266,7 @@ class Sender:
         before = self._sent
         await self._read_records()
         frame, pending = pb.ReplicateRequest(), PendingFrame(before)
-        may_send = (self._records or not self._reader.at_end) and not self._throttled_s()
-        turn_bytes = self._link.share.turn_bytes() if may_send else 0
+        turn_bytes = self._turn_bytes()
         remaining_bytes = self._add_records(
             frame, pending, min(turn_bytes, self._limits.frame_bytes)
         )
@@ -293,10 +296,20 @@ class Sender:
             self._confirmed(pending)
         return True
 
+    def _turn_bytes(self) -> int:
+        """Ask for a turn if there are messages to send, and return its size once it has begun."""
+        if not self._records and self._reader.at_end:
+            self._is_live = True
+            return 0
+        if self._throttled_s():
+            return 0
+        return self._link.share.turn_bytes(is_live=self._is_live)
+
     async def _write(self, frame: pb.ReplicateRequest, data: bytes, pending: PendingFrame) -> None:
         if frame.copies:
-            is_live = self._clock.wall_ms() - pending.oldest_ms < LIVE_MS
-            await self._link.write_in_turn(data, is_live=is_live)
+            is_young = self._clock.wall_ms() - pending.oldest_ms < LIVE_MS
+            self._is_live = is_young or pending.end.ordinal < self._live_below
+            await self._link.write_in_turn(data, is_live=self._is_live)
         else:
             is_heartbeat = not (frame.subscriptions or frame.cancelled or frame.describe_delayed)
             await self._link.write(data, is_heartbeat=is_heartbeat)

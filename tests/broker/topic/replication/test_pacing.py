@@ -46,14 +46,16 @@ class Peer:
                 if name in self.shares and name not in self.unconfirmed:
                     self.shares[name].confirmed(frame)
             for name, share in self.shares.items():
-                while self.left[name] and (turn_bytes := share.turn_bytes()):
+                is_live = name == "live"
+                while self.left[name] and (turn_bytes := share.turn_bytes(is_live=is_live)):
                     self._send(name, min(turn_bytes, self.left[name]))
 
     def _send(self, name: str, size_bytes: int) -> None:
         share = self.shares[name]
         self._frames[name] += 1
         self.left[name] -= size_bytes
-        share.charge(size_bytes, is_live=name == "live")
+        if name != "live":
+            share.charge(size_bytes)
         share.sent(size_bytes, frame=self._frames[name], has_receipt=False)
         share.end_turn()
         self._free_s = max(self._free_s, self.now_s) + size_bytes / RATE_BYTES
@@ -94,6 +96,25 @@ def test_a_live_topic_that_needs_half_of_the_link_passes_the_backlogs(peer):
     peer.run(1)
 
     assert peer.delivered["live"] == 5 * RATE_BYTES
+
+
+def test_a_live_topic_need_not_wait_until_each_new_backlog_has_had_a_turn():
+    peer = Peer()
+    for number in range(1_000):
+        peer.publish(f"backlog-{number}", 1 << 30)
+    peer.run(1)
+    peer.publish("live", 10)
+    peer.run(1)
+
+    assert peer.delivered["live"] == 10
+
+
+def test_live_topics_that_fill_the_link_leave_a_part_to_the_backlogs(peer):
+    before = peer.delivered.total()
+    peer.publish("live", 1 << 30)
+    peer.run(20)
+
+    assert peer.delivered.total() - before - peer.delivered["live"] > 0.1 * 20 * RATE_BYTES
 
 
 def test_a_topic_that_the_peer_cannot_store_does_not_hold_up_the_others(peer):
