@@ -47,6 +47,7 @@ from magnetar.links.lookup_calls import LookupCalls, Route
 from magnetar.links.multiplexing import Lane, MultiplexedCalls, NotMultiplexed
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
+from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.sites import SiteProvider, Sites
 from magnetar.links.stream import (
@@ -482,15 +483,27 @@ class Connections:
         return owner.address in self._multiplexed.addresses and (owner.here or not owner.relay)
 
     async def call_owner(
-        self, channel: grpc.aio.Channel, owner: Owner, method: str, request: Open, timeout_s: float
+        self,
+        channel: grpc.aio.Channel,
+        owner: Owner,
+        method: str,
+        request: Open,
+        timeout_s: float,
+        *,
+        is_paced: bool = False,
     ) -> bytes:
-        """Make one unary call to a topic's owner. Raises the same errors as `call_on`."""
-        if self.settings.acts_for_callers and self._may_multiplex(owner):
-            frame = request(False)
+        """Make one unary call to a topic's owner. Raises the same errors as `call_on`.
+
+        With `is_paced`, the reply comes in a paced call if the broker can, and a slow link pauses
+        the timeout.
+        """
+        is_shared = self.settings.acts_for_callers and self._may_multiplex(owner)
+        if is_shared or (is_paced and owner.address in self._multiplexed.pacing_addresses):
+            frame = request(owner.relay and not is_shared)
             if len(frame) <= MAX_MULTIPLEXED_OPENING_BYTES:
                 stream = await self._open_multiplexed(owner.address, method, frame)
                 try:
-                    async with timeout_after(timeout_s):
+                    async with ReplyTimeout(stream, timeout_s):
                         return await stream.read()
                 except TimeoutError as error:
                     raise self._timeout_error(owner.address) from error

@@ -12,6 +12,7 @@ from magnetar.links.connection import Connections, Open, Owner
 from magnetar.links.credential_retries import says_out_of_date
 from magnetar.links.stream import SERVICE, LinkLost
 from magnetar.wire.errors import RETRYABLE
+from magnetar.wire.options import PING_TIMEOUT_MS
 
 Reply = TypeVar("Reply")
 
@@ -25,6 +26,8 @@ class OwnerCalls:
         self._owner: Owner | None = None
         self._unreachable = ""
         self._cluster = 0
+        self._may_be_slow = False
+        """Whether a call has failed as a large reply does on a slow link. Pulls are then paced."""
 
     async def call(
         self,
@@ -85,7 +88,16 @@ class OwnerCalls:
             raise OperationTimeout(f"no response from {owner.address}") from error
         if cluster != connections.sites.cluster_of(self.topic):
             raise NotOwner(f"{self.topic} has moved to another site")
-        return await connections.call_owner(channel, owner, SERVICE + method, request, timeout_s)
+        began_s = connections.clock.monotonic_s()
+        is_paced = self._may_be_slow and method == "Receive"
+        try:
+            return await connections.call_owner(
+                channel, owner, SERVICE + method, request, timeout_s, is_paced=is_paced
+            )
+        except (LinkLost, OperationTimeout):
+            waited_s = connections.clock.monotonic_s() - began_s
+            self._may_be_slow |= waited_s >= min(timeout_s, PING_TIMEOUT_MS / 1000) * 0.9
+            raise
 
     async def _find(self, must_exist: bool = False) -> Owner:
         if self._owner is None:

@@ -12,6 +12,7 @@ import pytest
 from broker.protocols.rpc import service
 from magnetar import Client
 from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
+from magnetar.receiving import pull_log
 from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
@@ -52,6 +53,25 @@ async def test_a_message_may_take_longer_to_cross_than_any_timeout(is_relayed):
 
         assert (await consumer.receive()).data == large
         assert (producer._stream, consumer._stream) == streams
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_relayed", [False, True])
+async def test_a_pull_consumer_gets_a_message_that_takes_longer_than_its_timeout(
+    is_relayed, monkeypatch
+):
+    monkeypatch.setattr(pull_log, "SLACK_S", TIMEOUT_S)
+    link = LongLink()
+    large = Random(1).randbytes(2 * TIMEOUT_S * RATE_BYTES)
+    async with client_behind(link, is_relayed=is_relayed) as client:
+        consumer = await client.create_puller(TOPIC, "s", lease_millis=1_000)
+        await consumer.pull(wait_millis=0)
+        await (await client.create_producer(TOPIC)).send(large)
+        link.change(round_trip_s=0, rate_bytes=RATE_BYTES)
+
+        [message] = await eventually(lambda: consumer.pull(wait_millis=0), timeout_s=90)
+
+        assert message.data == large
 
 
 @pytest.mark.extended
