@@ -64,7 +64,7 @@ class MultiplexedStream(Stream):
 
     @property
     def broker_waited_s(self) -> float:
-        return float(self._call.multiplexer.peer_waited_s)
+        return self.substream.peer_waited_s
 
     @property
     def round_trip_s(self) -> float:

@@ -163,7 +163,7 @@ class Stream:
 
     @property
     def broker_waited_s(self) -> float:
-        """How long the broker's frames have waited for a link that was delivering earlier ones."""
+        """How long the broker's frames in this stream have waited for a link that delivers."""
         return 0.0
 
     async def broker_responds(self, within_s: float) -> bool:

@@ -8,6 +8,7 @@ Its schema is in `proto/magnetar/wire`.
 - `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `multiplex`: many streams in one call, each with its own flow control.
 - `shared_payloads`: sends the equal payloads of many streams as one.
+- `stream_runs`: the compact form in which a frame names many streams.
 - `link_window`: limits the bytes in flight by what a network path delivers.
 - `pacing`: limits what such a call has in flight, so that a slow link stays open.
 - `lookup_topics`: the feature name and the limit of the call that looks up many topics.

@@ -636,6 +636,7 @@ class MultiplexFrame(_message.Message):
     RECEIPTS_FIELD_NUMBER: _builtins.int
     IS_UNFINISHED_FIELD_NUMBER: _builtins.int
     WAITED_MS_FIELD_NUMBER: _builtins.int
+    WAITED_RUNS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     """The payloads, concatenated. Each is one request or reply of its stream's method."""
     keep_alive_ms: _builtins.int
@@ -694,6 +695,10 @@ class MultiplexFrame(_message.Message):
     def shared_payloads(self) -> _containers.RepeatedCompositeFieldContainer[Global___SharedPayload]:
         """These come before the payloads in `data`. Only Replicate streams use them."""
 
+    @_builtins.property
+    def waited_runs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The streams of those payloads, as in `SharedPayload.runs`."""
+
     def __init__(
         self,
         *,
@@ -713,10 +718,11 @@ class MultiplexFrame(_message.Message):
         receipts: _builtins.int = ...,
         is_unfinished: _builtins.bool = ...,
         waited_ms: _builtins.int = ...,
+        waited_runs: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "is_paced", b"is_paced", "is_unfinished", b"is_unfinished", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "receipts", b"receipts", "shared_payloads", b"shared_payloads", "stream_ids", b"stream_ids", "waited_ms", b"waited_ms", "wants_receipt", b"wants_receipt", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["close", b"close", "data", b"data", "error", b"error", "headers", b"headers", "is_paced", b"is_paced", "is_unfinished", b"is_unfinished", "keep_alive_ms", b"keep_alive_ms", "lengths", b"lengths", "open", b"open", "receipts", b"receipts", "shared_payloads", b"shared_payloads", "stream_ids", b"stream_ids", "waited_ms", b"waited_ms", "waited_runs", b"waited_runs", "wants_receipt", b"wants_receipt", "window_reductions", b"window_reductions", "window_updates", b"window_updates"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -31,6 +31,7 @@ from magnetar.wire.pacing import (
     SendWindow,
 )
 from magnetar.wire.shared_payloads import MAX_SHARED_BYTES, SharedPayloads, unshared
+from magnetar.wire.stream_runs import ids_in, runs_of
 
 MULTIPLEX_FEATURE: Final = "multiplex"
 MULTIPLEX_REPLICATE_FEATURE: Final = "multiplex-replicate"
@@ -78,6 +79,7 @@ class Substream:
         "ended",
         "keep",
         "parts",
+        "peer_waited_s",
         "stream_id",
         "waited_s",
         "wanted_window",
@@ -89,6 +91,8 @@ class Substream:
         self.ended = False
         self.waited_s = 0.0
         """How long this stream's payloads were held, counted up to the latest receipt."""
+        self.peer_waited_s = 0.0
+        """How long the peer has held this stream's payloads, as far as it has reported."""
         self.parts: bytearray | None = None
         """What has arrived of an unfinished payload."""
         self._received: deque[bytes] = deque()
@@ -356,8 +360,6 @@ class Multiplexer:
         """The closed streams that still have held payloads."""
         self._unfinished: Substream | None = None
         """The stream that received the latest part."""
-        self.peer_waited_s = 0.0
-        """How long the peer has held payloads, as far as it has reported."""
 
     def start_pacing(self, clock: Clock) -> None:
         """Limit the bytes in flight from now on. The peer must have agreed."""
@@ -495,16 +497,20 @@ class Multiplexer:
 
     def _apply_receipts(self, window: SendWindow, receipts: int) -> None:
         window.confirmed(receipts)
-        waited_s = 0.0
-        if self._held.streams:
-            waited_s = window.clock.monotonic_s() - self._held_since_s
-            self._held_since_s += waited_s
-            for stream in {*map(self.streams.get, self._held.streams), *self._waiting}:
-                if stream is not None:
-                    stream.waited_s += waited_s
-        self._release(window)
+        if not self._held.streams:
+            self._release(window)
+            return
+        waited_s = window.clock.monotonic_s() - self._held_since_s
+        self._held_since_s += waited_s
+        waiting = {*self._held.streams, *(stream.stream_id for stream in self._waiting)}
+        for stream_id in waiting:
+            if stream := self.streams.get(stream_id):
+                stream.waited_s += waited_s
         if waited_ms := int(waited_s * 1000):
-            self.next_frame().waited_ms += waited_ms
+            frame = self.next_frame()
+            frame.waited_ms += waited_ms
+            frame.waited_runs[:] = runs_of(waiting)
+        self._release(window)
 
     def call_before_sending(self, callback: Callable[[], None]) -> None:
         """See `Substream.call_before_sending`."""
@@ -578,7 +584,10 @@ class Multiplexer:
                 self.next_frame().receipts += 1
             if frame.receipts:
                 self._apply_receipts(self._window, frame.receipts)
-            self.peer_waited_s += frame.waited_ms / 1000
+            if frame.waited_ms:
+                for stream_id in ids_in(frame.waited_runs[:], MAX_STREAMS):
+                    if stream := streams.get(stream_id):
+                        stream.peer_waited_s += frame.waited_ms / 1000
         if frame.is_unfinished and payloads:
             continued = stream_ids.pop(), payloads[-1]
             payloads = payloads[:-1]

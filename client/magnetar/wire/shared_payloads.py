@@ -11,6 +11,7 @@ from typing import Final
 
 from magnetar.errors import InvalidFrame
 from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.stream_runs import ids_in, runs_of
 
 MAX_SHARED_BYTES: Final = 1 << 10
 PAUSE_S: Final = 0.01
@@ -48,7 +49,7 @@ class SharedPayloads:
         if by_payload:
             self._send(
                 [
-                    pb.SharedPayload(payload=payload, runs=_runs(stream_ids))
+                    pb.SharedPayload(payload=payload, runs=runs_of(stream_ids))
                     for payload, stream_ids in by_payload.items()
                 ]
             )
@@ -64,31 +65,15 @@ class SharedPayloads:
             self.flush()
 
 
-def _runs(stream_ids: Iterable[int]) -> list[int]:
-    runs: list[int] = []
-    end = 0
-    for stream_id in sorted(stream_ids):
-        if stream_id == end and runs:
-            runs[-1] += 1
-        else:
-            runs += (stream_id - end, 1)
-        end = stream_id + 1
-    return runs
-
-
 def unshared(shared: Iterable[pb.SharedPayload], max_count: int) -> Iterator[tuple[int, bytes]]:
     """Yield each stream id with its payload. Raises InvalidFrame beyond `max_count` of them."""
     for item in shared:
         payload = item.payload
-        runs = item.runs[:]
-        max_count -= sum(runs[1::2])
-        if max_count < 0 or len(runs) % 2 or len(payload) > MAX_SHARED_BYTES:
+        if len(payload) > MAX_SHARED_BYTES:
             raise InvalidFrame(
-                "invalid shared payloads: each needs pairs of numbers and at most"
-                f" {MAX_SHARED_BYTES:,} bytes, and together they must not outnumber the streams"
+                f"a shared payload has {len(payload):,} bytes; share at most {MAX_SHARED_BYTES:,}"
             )
-        end = 0
-        for skipped, count in zip(runs[::2], runs[1::2], strict=True):
-            end += skipped + count
-            for stream_id in range(end - count, end):
-                yield stream_id, payload
+        stream_ids = ids_in(item.runs[:], max_count)
+        max_count -= len(stream_ids)
+        for stream_id in stream_ids:
+            yield stream_id, payload

@@ -95,8 +95,18 @@ async def test_a_large_payload_fills_the_link_but_lets_pings_pass(rate_bytes, ro
     assert link.longest_queue_s < PING_TIMEOUT_MS / 1000 / 3
     assert link.clock.now_s < 63
     assert link.outgoing[0].waited_s > 57
-    assert link.receiver.peer_waited_s > 57
+    assert link.incoming[0].peer_waited_s > 57
+    assert link.incoming[1].peer_waited_s == 0
     assert link.outgoing[1].waited_s == link.sender.queued_bytes == 0
+
+
+async def test_the_wait_of_a_closed_streams_last_payload_is_reported():
+    async with linked() as link:
+        link.outgoing[0].put(bytes(60 * SLOW_BYTES))
+        link.outgoing[0].close()
+        await link.run()
+
+    assert link.incoming[0].peer_waited_s > 57
 
 
 async def test_a_light_flow_does_not_open_the_window_for_a_later_burst():
@@ -194,5 +204,7 @@ async def test_a_peer_that_breaks_the_rules_of_pacing_is_refused():
         deliver_part(1, b"x")
     with pytest.raises(InvalidFrame, match="bytes in parts"):
         deliver_part(0, bytes(MAX_FRAME_BYTES))
+    with pytest.raises(InvalidFrame, match="invalid runs"):
+        side.deliver(pb.MultiplexFrame(waited_ms=1, waited_runs=[0, 2**31]), [])
     with pytest.raises(InvalidFrame, match="1 receipts for 0 requests"):
         side.deliver(pb.MultiplexFrame(receipts=1), [])

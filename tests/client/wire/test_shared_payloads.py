@@ -82,5 +82,5 @@ async def test_parts_that_are_written_together_arrive_one_by_one():
     ],
 )
 def test_malformed_shared_payloads_are_refused(shared):
-    with pytest.raises(InvalidFrame, match="invalid shared payloads"):
+    with pytest.raises(InvalidFrame, match=r"invalid runs|a shared payload has"):
         next(unshared([shared], MAX_STREAMS))

@@ -10,9 +10,10 @@ from random import Random
 import pytest
 
 from broker.protocols.rpc import service
-from magnetar import Client
+from magnetar import Client, InitialPosition
 from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
 from magnetar.receiving import pull_log
+from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
@@ -72,6 +73,21 @@ async def test_a_pull_consumer_gets_a_message_that_takes_longer_than_its_timeout
         [message] = await eventually(lambda: consumer.pull(wait_millis=0), timeout_s=90)
 
         assert message.data == large
+
+
+@pytest.mark.slow
+async def test_the_large_message_of_one_consumer_does_not_pause_the_timeout_of_another():
+    link = LongLink()
+    link.inward.rate_bytes = RATE_BYTES
+    async with client_behind(link) as client:
+        producer = await client.create_producer(TOPIC)
+        busy = await client.subscribe(TOPIC, "busy")
+        await producer.send(Random(1).randbytes(10 * RATE_BYTES))
+        idle = await client.subscribe(TOPIC, "idle", initial_position=InitialPosition.Latest)
+
+        with pytest.raises(TimeoutError):
+            async with ReplyTimeout(idle._stream, timeout_s=2):
+                await busy.receive()
 
 
 @pytest.mark.extended
