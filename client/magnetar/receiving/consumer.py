@@ -383,9 +383,16 @@ class TopicConsumer(ConsumerLink, Consumer):
         return None if last.empty else message_id_of(self._topic.partition, last.position)
 
     async def unsubscribe(self) -> None:
-        deadline_s = (
-            self._connections.clock.monotonic_s() + self._connections.settings.operation_timeout_s
-        )
+        try:
+            async with self._reply_timeout():
+                await self._until_unsubscribed()
+        except TimeoutError as error:
+            raise OperationTimeout(
+                "the broker did not confirm the deletion of the subscription"
+            ) from error
+        await self._stop()
+
+    async def _until_unsubscribed(self) -> None:
         while not await self._send_last_frame(
             lambda request: setattr(request, "unsubscribe", True)
         ):
@@ -395,12 +402,7 @@ class TopicConsumer(ConsumerLink, Consumer):
                 raise self._end
             if isinstance(self._link_error, ConsumerBusy):
                 raise self._link_error
-            if self._connections.clock.monotonic_s() > deadline_s:
-                raise OperationTimeout(
-                    "the broker did not confirm the deletion of the subscription"
-                )
             await self._connections.clock.sleep(0.05)
-        await self._stop()
 
     @in_own_loop
     async def close(self) -> None:

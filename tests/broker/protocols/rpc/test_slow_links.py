@@ -12,8 +12,8 @@ import pytest
 from broker.protocols.rpc import service
 from magnetar import Client, InitialPosition
 from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
-from magnetar.receiving import pull_log
 from magnetar.links.reply_timeout import ReplyTimeout
+from magnetar.receiving import pull_log
 from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
@@ -88,6 +88,20 @@ async def test_the_large_message_of_one_consumer_does_not_pause_the_timeout_of_a
         with pytest.raises(TimeoutError):
             async with ReplyTimeout(idle._stream, timeout_s=2):
                 await busy.receive()
+
+
+@pytest.mark.slow
+async def test_unsubscribe_waits_for_a_confirmation_behind_prefetched_messages():
+    link = LongLink()
+    link.inward.rate_bytes = RATE_BYTES
+    async with client_behind(link, operation_timeout_seconds=TIMEOUT_S) as client:
+        producer = await client.create_producer(TOPIC)
+        consumer = await client.subscribe(TOPIC, "s")
+        await producer.send(Random(1).randbytes(2 * TIMEOUT_S * RATE_BYTES))
+
+        await consumer.unsubscribe()
+
+        assert consumer._closed_by_broker
 
 
 @pytest.mark.extended
