@@ -257,8 +257,8 @@ class Client(Handling, Closable):
                 as duplicates.
             send_timeout_millis: A message that is not durable within this time fails with
                 `OperationTimeout`. 0 means no limit. The timeout does not run while the topic's
-                publish rate throttles the producer, or while its messages wait for a slow link
-                that is delivering earlier bytes.
+                publish rate throttles the producer. The default of 30 s also does not run while
+                the messages wait for a slow link that is delivering earlier bytes.
             compression_type: How batches are compressed.
             batching_enabled: If False, each message is a batch of its own.
             batching_max_messages: The maximum number of messages in a batch.

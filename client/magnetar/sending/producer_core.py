@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from magnetar.transactions.transaction import Transaction
 
 MAX_SEQUENCE_ID = 2**63 - 1
+DEFAULT_SEND_TIMEOUT_S = 30.0
 LINK_ERRORS = (ConnectionFailed, NotOwner, OperationTimeout)
 """The receipt errors that leave it unknown whether a batch and all later batches were stored."""
 READY_FRACTION = 0.5
@@ -717,13 +718,18 @@ class ProducerCore:
         return since_s + self.send_timeout_s - self._clock.monotonic_s()
 
     def waited_for_link(self, waited_s: float) -> None:
-        """Take a time in which a slow link was delivering bytes off the age of each message."""
+        """Take a time in which a slow link was delivering bytes off the age of each message.
+
+        A send timeout other than the default is the program's own deadline, and keeps running.
+        """
         now_s = self._clock.monotonic_s()
-        if self._throttled_until_s < now_s:
-            self._throttled_until_s = min(self._throttled_until_s + waited_s, now_s)
         for batch in self._in_flight:
             latest_s = max(now_s - self.round_trip_s, batch.sent_s)
             batch.sent_s = min(batch.sent_s + waited_s, latest_s)
+        if self.send_timeout_s != DEFAULT_SEND_TIMEOUT_S:
+            return
+        if self._throttled_until_s < now_s:
+            self._throttled_until_s = min(self._throttled_until_s + waited_s, now_s)
         for batch in (*self._in_flight, *self._queue, *filter(None, [self._open])):
             batch.created_s = min(batch.created_s + waited_s, now_s)
 

@@ -89,6 +89,17 @@ def test_the_send_timeout_is_paused_only_while_a_link_delivers() -> None:
     assert len(core.expire()) == 1
 
 
+def test_a_slow_link_does_not_pause_a_send_timeout_that_the_program_has_chosen() -> None:
+    core = opened(ProducerLimits(), send_timeout_s=2)
+    core.add(b"soon out of date")
+    core.next_batches()
+    core._clock.now_s += 2
+
+    core.waited_for_link(2)
+
+    assert len(core.expire()) == 1
+
+
 def test_below_the_eager_depth_everything_goes_at_once_then_it_collects() -> None:
     core = opened(ProducerLimits(eager_batches=2))
     for _ in range(5):

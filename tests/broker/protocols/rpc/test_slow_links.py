@@ -14,6 +14,7 @@ from magnetar import Client, InitialPosition
 from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
 from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.receiving import pull_log
+from magnetar.sending import producer_core
 from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
@@ -39,7 +40,8 @@ async def client_behind(link, *, is_relayed=False, **options):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_relayed", [False, True])
-async def test_a_message_may_take_longer_to_cross_than_any_timeout(is_relayed):
+async def test_a_message_may_take_longer_to_cross_than_any_timeout(is_relayed, monkeypatch):
+    monkeypatch.setattr(producer_core, "DEFAULT_SEND_TIMEOUT_S", TIMEOUT_S)
     link = LongLink(rate_bytes=RATE_BYTES)
     large = Random(1).randbytes(2 * TIMEOUT_S * RATE_BYTES)
     options = {"operation_timeout_seconds": TIMEOUT_S, "keep_alive_interval_seconds": 1}
