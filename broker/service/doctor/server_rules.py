@@ -23,6 +23,7 @@ from broker.service.doctor.findings import (
 )
 from broker.service.monitoring.departures import Departure
 from broker.service.monitoring.ledger_census import LedgerCounts
+from broker.topic.replication.sender import full_link
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
 from magnetar.ids import BookieId
@@ -319,6 +320,14 @@ def of_brokers(
 def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
     """Yield a finding if replication to a peer lags. `topic` is the topic that lags most."""
     if lag.waiting or lag.age_s >= LAGGING_S:
+        is_full = lag.waiting.startswith(full_link(lag.peer))
+        remedy = (
+            f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}"
+        )
+        command = lifting(lag.waiting, topic) or magnetar("admin clusters list")
+        if is_full:
+            remedy = "wait while the lag shrinks; if it grows, publish less or get a faster link"
+            command = magnetar("cluster health")
         yield Finding(
             severity=WARNING,
             code=Code.REPLICATION_LAGS,
@@ -326,9 +335,8 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
             f" {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
             effect=f"{lag.messages:,} messages exist at this site only, and their space is not"
             " freed",
-            remedy=f"check the link, the replication rates, and `magnetar cluster health` of"
-            f" {lag.peer}",
-            command=lifting(lag.waiting, topic) or magnetar("admin clusters list"),
+            remedy=remedy,
+            command=command,
             topic=topic,
         )
 

@@ -54,6 +54,11 @@ def until_tick_s(now_s: float, step_s: float) -> float:
     return 1.5 * step_s - (now_s + step_s / 2) % step_s
 
 
+def full_link(peer: str) -> str:
+    """Return how the status text of a topic begins while it waits for a full link."""
+    return f"the link to {peer} is full"
+
+
 def rate_limit(replica: Replica) -> Limit:
     policies = replica.topic.policies
     return Limit(
@@ -147,9 +152,7 @@ class Sender:
         is_in_frame = bool(self.in_flight) and self.in_flight[-1].sent_s == math.inf
         is_behind = is_in_frame or not self._has_sent(self._replica.end)
         if rate_bytes is not None and is_behind:
-            return (
-                f"the link to {peer} is full, at {rate_bytes * 8e-6:,.1f} Mbit/s from this broker"
-            )
+            return f"{full_link(peer)}, at {rate_bytes * 8e-6:,.1f} Mbit/s from this broker"
         if self._throttled_s() and not self._has_sent(self._replica.end):
             return f"replication is limited to {self._rate.limit}"
         return self._reader.problem or self._order.waiting

@@ -49,6 +49,8 @@ async def test_a_quiet_topic_passes_backlogs_on_a_full_link_which_carries_each_b
             return "the link to west is full" in stats.waiting
 
         await eventually(is_full)
+        findings = await east.client.admin.diagnose("backlog-3")
+        assert any("get a faster link" in one.remedy for one in findings)
         await east.publish("alarm")
         await east.drained()
         assert link.outward.carried_bytes < 3_000_000
