@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import AsyncIterable, AsyncIterator, Callable
+from functools import partial
 from typing import Any
 
 from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError
@@ -165,10 +166,18 @@ class ObjectService:
             self._counts[LOST_RESPONSE] += 1
             apply()
         elif fate < 0.8 and method in ("put", "delete"):
-            self.late.append(apply)
-            self._loop.after(self._chance.uniform(0.1, MAX_LATE_S), self._apply_late, apply)
+            late = partial(self._apply_unless_repeated, key, arguments, apply)
+            self.late.append(late)
+            self._loop.after(self._chance.uniform(0.1, MAX_LATE_S), self._apply_late, late)
         elif fate < 0.9 and method == "put":
             self.objects[f"{key}.part"] = arguments[0][:10]
+
+    def _apply_unless_repeated(
+        self, key: str, arguments: tuple[Any, ...], apply: Callable[[], object]
+    ) -> None:
+        """Skip a late put of what the store has, which could only damage a checked object."""
+        if not (arguments and self.is_whole(key) and self.objects[key] == arguments[0]):
+            apply()
 
     def _apply_late(self, apply: Callable[[], object]) -> None:
         if apply in self.late:

@@ -272,7 +272,9 @@ class SitesWorld:
         dropped = {
             one.name: one.served.replication.peers()[0].dropped_messages for one in remaining
         }
-        return [*islice(record.check_remaining(cursors, dropped), 20)]
+        violations = [*islice(record.check_remaining(cursors, dropped), 20)]
+        lost.start()  # its backups and its offloading are checked too
+        return violations
 
     async def _unlist_at(self, site: Site, remaining: list[Site]) -> None:
         """Change the policy of a cluster, which may be down then, or lose its owner later."""
