@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -19,19 +20,31 @@ from broker.topic.replication.link import OutboundLink, ReplicationLink
 from broker.topic.replication.pacing import LinkShare
 from broker.topic.replication.replica import Replica
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import InvalidFrame, OperationTimeout
+from magnetar.errors import ConnectionFailed, InvalidFrame, OperationTimeout
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.link_window import MIN_PART_BYTES
 from magnetar.wire.options import MAX_FRAME_BYTES
 from serverlib.runtime.cycles import free_when_unused
 
 MIN_TURN_BYTES: Final = 256
+PROBE_BYTES: Final = 1
+"""The part that a link sends without a turn, because no heartbeat can pass its unfinished frame.
+
+Its receipt shows whether the link works, and frees the room of bytes that wait at the peer.
+"""
 RECEIPT: Final = pb.ReplicateReply(received_part=True).SerializeToString()
 _PART_TAGS: Final = (
     pb.ReplicateRequest(part=b".").SerializeToString()[:1],
     pb.ReplicateRequest(last_part=b".").SerializeToString()[:1],
 )
 _PART_OVERHEAD_BYTES: Final = 256
+
+
+def out_of_memory() -> ConnectionFailed:
+    return ConnectionFailed(
+        "replication link closed: the receiving broker has used up its memory_budget_bytes;"
+        " the messages will be sent again"
+    )
 
 
 class PacedLink:
@@ -82,10 +95,11 @@ class PacedLink:
     async def write_in_turn(self, frame: bytes, *, is_live: bool) -> None:
         """Send a frame in the turn that the link has, and in as many further ones as it needs."""
         self._frames += 1
-        size_bytes = await self._turn(is_live=is_live, continues_frame=False)
+        has_parts = self._accepts_parts and len(frame) > self._small_bytes
+        size_bytes = await self._turn(is_live=is_live, continues_frame=False, may_probe=has_parts)
         if not is_live:
             self.share.charge(len(frame))
-        if len(frame) <= self._small_bytes or not self._accepts_parts:
+        if not has_parts:
             await self._end_turn_with(frame, has_receipt=False)
             return
         start = 0
@@ -93,19 +107,24 @@ class PacedLink:
             part = pb.ReplicateRequest(part=frame[start : start + size_bytes])
             await self._end_turn_with(part.SerializeToString(), has_receipt=True)
             start += size_bytes
-            size_bytes = await self._turn(is_live=is_live, continues_frame=True)
+            size_bytes = await self._turn(is_live=is_live, continues_frame=True, may_probe=True)
         part = pb.ReplicateRequest(last_part=frame[start:])
         await self._end_turn_with(part.SerializeToString(), has_receipt=True)
 
-    async def _turn(self, *, is_live: bool, continues_frame: bool) -> int:
+    async def _turn(self, *, is_live: bool, continues_frame: bool, may_probe: bool) -> int:
         share = self.share
+        probe_s = self._limits.heartbeat_s / 2 if may_probe else None
         while not (
             size_bytes := share.turn_bytes(is_live=is_live, continues_frame=continues_frame)
         ):
             self._waited_until_s = math.inf
             self._turn_begun.clear()
-            await self._turn_begun.wait()
+            with suppress(TimeoutError):
+                async with timeout_after(probe_s):
+                    await self._turn_begun.wait()
             self._waited_until_s = self._clock.monotonic_s()
+            if not self._turn_begun.is_set() and share.oldest_sent_s == math.inf:
+                return PROBE_BYTES
         return size_bytes
 
     async def _end_turn_with(self, data: bytes, *, has_receipt: bool) -> None:
@@ -179,6 +198,8 @@ class JoiningLink:
                 raise InvalidFrame(
                     f"a peer cluster sent a frame of more than {MAX_FRAME_BYTES:,} bytes in parts"
                 )
+            if request.part:
+                self._check_memory()
             self._account.set(size_bytes)
             self._parts.append(request.part or request.last_part)
             await self.write(RECEIPT)
@@ -189,6 +210,12 @@ class JoiningLink:
         if data and self._parts:
             raise InvalidFrame("a peer cluster began a frame before it finished the last one")
         return data
+
+    def _check_memory(self) -> None:
+        """Refuse a part without room. A frame that has most of its tenant's bytes may finish."""
+        account = self._account
+        if account.is_full and 2 * account.size_bytes <= account.share.of_tenant(account.tenant):
+            raise out_of_memory()
 
     async def _read_one(self, timeout_s: float | None) -> bytes:
         if timeout_s is None:

@@ -17,7 +17,7 @@ from itertools import count
 from typing import Final
 
 from magnetar.runtime.clock import Clock
-from magnetar.wire.link_window import LinkWindow, part_bytes
+from magnetar.wire.link_window import MIN_PART_BYTES, LinkWindow, part_bytes
 
 MAX_LIVE_TURNS: Final = 7
 """After this many turns of live links in a row, a link with a backlog gets one."""
@@ -77,6 +77,10 @@ class PeerPacer:
     @property
     def has_waiting(self) -> bool:
         return bool(self._live or self._backlogs)
+
+    @property
+    def is_full(self) -> bool:
+        return self.has_waiting or self._flight_bytes >= self.window_bytes
 
     @property
     def full_rate_bytes(self) -> float | None:
@@ -192,7 +196,7 @@ class LinkShare:
             if flight.is_counted:
                 break
             size_bytes += flight.size_bytes
-        return size_bytes > 0 and size_bytes >= part_bytes(self._pacer.window_bytes)
+        return size_bytes >= MIN_PART_BYTES
 
     def begin_turn(self, request: int, size_bytes: int) -> bool:
         """Take a turn, and return True, unless the request was replaced or the link has ended."""

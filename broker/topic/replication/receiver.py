@@ -19,6 +19,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.publishing.delayed_intake import delivery_times
 from broker.topic.replication.holdings import describe, describe_skipped
 from broker.topic.replication.link import ReplicationLink
+from broker.topic.replication.paced_link import out_of_memory
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.schedule_comparison import PAGE_MESSAGES, delayed_state
 from broker.topic.replication.schema_versions import ReceivedSchemas
@@ -199,10 +200,7 @@ class Receiver:
     async def _wait_for_memory(self, frame: pb.ReplicateRequest) -> None:
         log = self._topic.log
         if not log.memory.waiting.has_room(log.tenant):
-            raise ConnectionFailed(
-                "replication link closed: the receiving broker has used up its memory_budget_bytes;"
-                " the messages will be sent again"
-            )
+            raise out_of_memory()
         with log.memory.waiting.holding(log.tenant, received_bytes(frame.ByteSize())):
             await log.wait_for_memory()
 

@@ -274,7 +274,7 @@ class Sender:
             frame, pending, min(turn_bytes, self._limits.frame_bytes)
         )
         self._add_entries(frame, pending, remaining_bytes)
-        if self._changes_due or (
+        if (self._changes_due and not self._must_collect_changes()) or (
             frame.copies and self._changes.any_acknowledged(before.ordinal, self._sent.ordinal)
         ):
             self._add_changes(frame, pending)
@@ -299,6 +299,10 @@ class Sender:
             self._confirmed(pending)
         return True
 
+    def _must_collect_changes(self) -> bool:
+        """Acknowledgements need no turn, so a full link gets only one frame of them at a time."""
+        return self._link.pacer.is_full and any(one.on_confirmed for one in self.in_flight)
+
     def _turn_bytes(self) -> int:
         """Ask for a turn if there are messages to send, and return its size once it has begun."""
         if not self._records and self._reader.at_end:
@@ -310,7 +314,8 @@ class Sender:
 
     async def _write(self, frame: pb.ReplicateRequest, data: bytes, pending: PendingFrame) -> None:
         if frame.copies:
-            is_young = self._clock.wall_ms() - pending.oldest_ms < LIVE_MS
+            # After the clock was set back, a backlog has times in the future.
+            is_young = abs(self._clock.wall_ms() - pending.oldest_ms) < LIVE_MS
             self._is_live = is_young or pending.end.ordinal < self._live_below
             await self._link.write_in_turn(data, is_live=self._is_live)
         else:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from random import Random
 
 import pytest
 
+from magnetar import InitialPosition
 from server.local.ports import LOOPBACK
-from tests.broker.topic.replication.clusters import TOPIC, clusters, complete
+from tests.broker.topic.replication.clusters import LIMITS, TOPIC, clusters, complete
 from tests.support.long_link import MBIT, LongLink
 from tests.support.waiting import eventually
 
@@ -17,11 +19,14 @@ pytestmark = pytest.mark.extended
 
 
 @asynccontextmanager
-async def distant():
+async def distant(limits=LIMITS, **policies):
     """Yield two clusters, and the link over which the east calls the west."""
-    link = LongLink()
+    link, settings = LongLink(), {"limits": limits}
     async with (
-        clusters("east", "west", retention_minutes=-1) as (east, west),
+        clusters("east", "west", settings=settings, retention_minutes=-1, **policies) as (
+            east,
+            west,
+        ),
         link.port_to(west.node.address.port) as port,
     ):
         await east.client.admin.clusters.update("west", f"magnetar://{LOOPBACK}:{port}")
@@ -34,19 +39,28 @@ async def publish(cluster, topic, *payloads):
             await producer.send(payload)
 
 
+async def connect(cluster, *topics):
+    for topic in topics:
+        await publish(cluster, topic, b"first")
+    for topic in topics:
+        await cluster.drained(topic)
+
+
+async def link_of(cluster, topic):
+    [stats] = (await cluster.client.admin.topics.stats(topic)).replication
+    return stats
+
+
 async def test_a_quiet_topic_passes_backlogs_on_a_full_link_which_carries_each_byte_once():
     large = {f"backlog-{number}": Random(number).randbytes(3_000_000) for number in range(4)}
     async with distant() as (east, west, link):
-        for topic in (TOPIC, *large):
-            await publish(east, topic, b"first")
-            await east.drained(topic)
+        await connect(east, TOPIC, *large)
         link.change(round_trip_s=0.05, rate_bytes=MBIT)
         for topic, payload in large.items():
             await publish(east, topic, payload)
 
         async def is_full() -> bool:
-            [stats] = (await east.client.admin.topics.stats("backlog-3")).replication
-            return "the link to west is full" in stats.waiting
+            return "the link to west is full" in (await link_of(east, "backlog-3")).waiting
 
         await eventually(is_full)
         findings = await east.client.admin.diagnose("backlog-3")
@@ -109,3 +123,96 @@ async def test_a_broker_of_the_peer_relays_parts_and_heartbeats_to_the_owner():
             await complete(west, "east")
 
             assert [one.data for one in await west.messages()] == [b"first", payload]
+
+
+async def test_a_large_message_passes_those_that_the_peer_cannot_store():
+    patient = replace(LIMITS, replication=replace(LIMITS.replication, timeout_s=600))
+    blocked = [f"blocked-{number}" for number in range(16)]
+    payload = Random(1).randbytes(2_000_000)
+    async with distant(patient) as (east, west, link):
+        await connect(east, TOPIC, *blocked)
+        for name in blocked:
+            topic = await west.node.broker.existing_topic(f"persistent://public/default/{name}")
+            topic.replication.receiver._has_capacity = lambda: False
+        link.change(round_trip_s=0.2, rate_bytes=None)
+        await publish(east, TOPIC, payload)
+        await asyncio.gather(*(publish(east, topic, payload[:100_000]) for topic in blocked))
+        await east.drained()
+
+        assert [one.data for one in await west.messages()] == [b"first", payload]
+
+
+async def test_topics_that_wait_within_a_frame_report_a_silent_link_before_it_is_replaced():
+    topics = [f"large-{number}" for number in range(16)]
+    async with distant() as (east, _, link):
+        await connect(east, *topics)
+        link.change(round_trip_s=0, rate_bytes=MBIT)
+        for topic in topics:
+            await publish(east, topic, Random(1).randbytes(300_000))
+        await eventually(lambda: link.outward.carried_bytes > 250_000)
+        link.inward.delay_s = 600
+
+        async def all_report_it() -> bool:
+            links = [await link_of(east, topic) for topic in topics]
+            assert all(one.connected for one in links)
+            return all("west has not confirmed" in one.waiting for one in links)
+
+        await eventually(all_report_it, pause_s=0.1)
+
+
+async def test_acknowledgements_are_collected_while_the_link_is_full():
+    async with distant(replicate_subscriptions=True) as (east, west, link):
+        consumer = await east.client.subscribe(
+            TOPIC, "s", initial_position=InitialPosition.Earliest
+        )
+        await east.publish(*map(str, range(100)))
+        await east.drained()
+        link.change(round_trip_s=0, rate_bytes=MBIT // 10)
+        await publish(east, "backlog", Random(1).randbytes(1_000_000))
+        [replicator] = (await east.topic()).replication._replicators.values()
+        await eventually(lambda: replicator._replica.site.pacer("west").has_waiting)
+        most_frames = 0
+        for _ in range(100):
+            await consumer.acknowledge(await consumer.receive(30_000))
+            await asyncio.sleep(0.01)
+            frames = sum(bool(one.on_confirmed) for one in replicator.sender.in_flight)
+            most_frames = max(most_frames, frames)
+        link.change(round_trip_s=0, rate_bytes=None)
+
+        assert most_frames == 1
+        await eventually(west.backlog, [])
+
+
+async def test_unfinished_frames_stay_within_the_memory_budget_of_the_receiver():
+    topics = [f"large-{number}" for number in range(16)]
+    payload = Random(1).randbytes(3_000_000)
+    async with distant(replace(LIMITS, memory_budget_bytes=64 << 20)) as (east, west, link):
+        await connect(east, TOPIC, *topics)
+        share = (await west.topic()).log.memory.waiting
+        link.change(round_trip_s=0, rate_bytes=MBIT)
+        for topic in topics:
+            await publish(east, topic, payload)
+        link.change(round_trip_s=0, rate_bytes=200 * MBIT)
+        drained = asyncio.gather(*map(east.drained, topics))
+        taken_bytes = []
+        await eventually(drained.done, between=lambda: taken_bytes.append(share.taken_bytes))
+        await drained
+
+        assert max(taken_bytes) <= share.max_bytes + len(payload)
+        for topic in topics:
+            assert [one.data for one in await west.messages(topic)] == [b"first", payload]
+
+
+async def test_backlogs_share_the_link_equally_after_the_clock_was_set_back():
+    hour_ms = 3_600_000
+    async with distant() as (east, _, link):
+        await connect(east, "past", "future")
+        link.change(round_trip_s=0, rate_bytes=MBIT // 20)
+        for topic, offset_ms in (("past", 0), ("future", 2 * hour_ms)):
+            east.machine.clock.wall_offset_ms = offset_ms
+            await publish(east, topic, *(Random(number).randbytes(4_000) for number in range(100)))
+        east.machine.clock.wall_offset_ms = hour_ms
+        link.change(round_trip_s=0, rate_bytes=2 * MBIT)
+        await east.drained("future")
+
+        assert (await link_of(east, "past")).backlog_messages < 50
