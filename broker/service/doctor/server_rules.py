@@ -320,7 +320,7 @@ def of_brokers(
 def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
     """Yield a finding if replication to a peer lags. `topic` is the topic that lags most."""
     if lag.waiting or lag.age_s >= LAGGING_S:
-        is_full = lag.waiting.startswith(full_link(lag.peer))
+        is_full = full_link(lag.peer) in lag.waiting
         remedy = (
             f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}"
         )
