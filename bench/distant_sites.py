@@ -211,9 +211,9 @@ async def _catch_up(sites: _Sites, backlog_bytes: int) -> Figures:
     return {
         "stored_share": round(stored_bytes / (time.monotonic() - began_s) / RATE_BYTES, 3),
         "carried_ratio": round((sites.link.outward.carried_bytes - before_bytes) / stored_bytes, 3),
-        "quiet_trips": statistics.median(quiet_trips),
+        "quiet_trips": round(statistics.median(quiet_trips), 2),
         "quiet_max_trips": max(quiet_trips),
-        "grant_trips": statistics.median(grant_trips),
+        "grant_trips": round(statistics.median(grant_trips), 2),
         "grant_max_trips": max(grant_trips),
     }
 
