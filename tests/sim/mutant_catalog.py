@@ -1178,7 +1178,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "large_frame_sent_whole",
         "G16: a frame that takes longer than the timeout is not sent in parts",
-        ("broker/topic/replication/paced_link.py", "or not self._accepts_parts:", "or True:"),
+        ("broker/topic/replication/paced_link.py", "if not has_parts:", "if True:"),
         workload="sites",
     ),
     _mutant(

@@ -20,6 +20,7 @@ from broker.service.doctor.findings import (
     duration,
     lifting,
     magnetar,
+    short_name,
 )
 from broker.service.monitoring.departures import Departure
 from broker.service.monitoring.ledger_census import LedgerCounts
@@ -327,7 +328,8 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
         command = lifting(lag.waiting, topic) or magnetar("admin clusters list")
         if is_full:
             remedy = "wait while the lag shrinks; if it grows, publish less or get a faster link"
-            command = magnetar("cluster health")
+            if topic:
+                command = magnetar("admin topics stats", short_name(topic))
         yield Finding(
             severity=WARNING,
             code=Code.REPLICATION_LAGS,

@@ -753,7 +753,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
             return
         if self._core.sendable:
             waker.set_result(None)
-        else:
+        elif self._core.spacing_s:
             self._wake_for_next_batch()
 
     def _wake_for_next_batch(self) -> None:
@@ -861,7 +861,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
         if waker is None or waker.done():
             return
         if not (self._keep_alive.due or core.sendable):
-            self._wake_for_next_batch()
+            if core.spacing_s:
+                self._wake_for_next_batch()
         elif (
             self._substream is None
             or self._keep_alive.due

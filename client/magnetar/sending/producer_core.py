@@ -123,7 +123,7 @@ class ProducerCore:
         self._linked = False
         self.round_trip_s = 0.0
         """The connection's round trip. The caller sets it, and a quicker receipt lowers it."""
-        self._spacing_s = 0.0
+        self.spacing_s = 0.0
         """The time between batches that are not full, or 0 if the round trip is short."""
         self._next_sequence_id: int | None = None
         self._last_added = -1
@@ -433,7 +433,7 @@ class ProducerCore:
         """Handle a new connection, on which all pending batches are resent, oldest first."""
         self._back_to_queue()
         self._linked = True
-        self.round_trip_s = self._spacing_s = 0.0
+        self.round_trip_s = self.spacing_s = 0.0
         self.producer_name, self.producer_epoch = producer_name, producer_epoch
         self.max_message_bytes = max_message_bytes or self.max_message_bytes
         self.paced(0, 0, throttled=False)
@@ -518,15 +518,15 @@ class ProducerCore:
         if self._queue or self._open is None:
             return bool(self._queue)
         eager = self.limits.eager_batches + (self._open.size_bytes >= self.limits.eager_bytes)
-        return in_flight < eager or self.seconds_to_next_batch() == 0
+        return in_flight < eager or (self.spacing_s > 0 and self.seconds_to_next_batch() == 0)
 
     def seconds_to_next_batch(self) -> float | None:
         """Return when the open batch may follow those in flight, or None if it needs a receipt."""
-        if not self._spacing_s or self._open is None or self._queue:
+        if not self.spacing_s or self._open is None or self._queue:
             return None
         if not 0 < len(self._in_flight) <= BATCHES_PER_ROUND_TRIP:  # or else the broker is slow
             return None
-        return max(self._in_flight[-1].sent_s + self._spacing_s - self._clock.monotonic_s(), 0)
+        return max(self._in_flight[-1].sent_s + self.spacing_s - self._clock.monotonic_s(), 0)
 
     def next_batches(self) -> list[bytes]:
         """Return the batches for the next frame, or an empty list if none can be sent now."""
@@ -617,7 +617,7 @@ class ProducerCore:
         """Receipts alone would make a slow disk look far, and the caller's sample a busy moment."""
         self.round_trip_s = min(self.round_trip_s, delay_s)
         is_long = self.round_trip_s >= LONG_ROUND_TRIP_S
-        self._spacing_s = self.round_trip_s / BATCHES_PER_ROUND_TRIP if is_long else 0.0
+        self.spacing_s = self.round_trip_s / BATCHES_PER_ROUND_TRIP if is_long else 0.0
 
     def _adjust_in_flight(self, delay_s: float) -> None:
         left_s = self.seconds_to_expiry()
