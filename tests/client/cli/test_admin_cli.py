@@ -119,6 +119,8 @@ def test_topics_from_the_first_to_the_last_day(shell: Shell, url: str) -> None:
     assert (stats["messages"], stats["incoming"]["messages"]) == (2, 2)
     assert "kept messages" in shell.text("topics stats orders")
     assert "partitions" in shell.text("topics stats parts")
+    forget = "topics forget-producers orders 7d --prefix checkout- --yes"
+    assert shell.text(forget) == "0 producer names forgotten\n"
     last = shell.text("topics terminate orders --yes").strip()
     assert last == shell.text("messages last-id orders").strip()
     assert shell.text("topics compact orders --wait") == "2 messages kept\n"
@@ -224,6 +226,7 @@ def test_processes_are_listed(shell: Shell) -> None:
         "topics delete x",
         "topics terminate x",
         "topics truncate x",
+        "topics forget-producers x 7d",
         "subscriptions delete x s",
         "subscriptions skip x s 1",
         "subscriptions clear-backlog x s",
