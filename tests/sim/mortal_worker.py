@@ -56,7 +56,7 @@ class Losses:
         self.of: Counter[Name] = Counter()
         self.deaths: list[Death] = []
         self.unnoticed: set[str] = set()
-        """Return tokens of the streams whose topic began to close before their end was seen."""
+        """Return tokens of the streams whose topic began to close before a crash could count."""
 
     def check(self, dead: set[Name], max_deliveries: int) -> list[str]:
         """Check the number of workers that each message killed (I30).
