@@ -4,16 +4,18 @@ from __future__ import annotations
 
 from magnetar.admin.topic_values import FailoverStatus
 from magnetar.errors import ResourceNotFound
+from server.local.ports import LOOPBACK
 from tests.lifecycle.checks import check_all, check_backlog, check_standby
-from tests.lifecycle.model import Subscription
+from tests.lifecycle.model import Subscription, Topic
 from tests.lifecycle.reading import check_log, check_log_at, check_readable, check_topic_at
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.consuming import work
 from tests.lifecycle.steps.publishing import release_delayed, until_due
-from tests.lifecycle.steps.registry import logs, open_subscriptions, step, topics
+from tests.lifecycle.steps.registry import logs, open_subscriptions, open_topics, step, topics
 from tests.lifecycle.steps.retaining import until_policies_apply
 from tests.lifecycle.verdict import MANUAL, Violation, attempts, require_eventually
-from tests.lifecycle.world import NAMESPACE, World
+from tests.lifecycle.world import NAMESPACE, World, full
+from tests.support.long_link import MBIT, LongLink
 
 
 def replicated_standby(world: World) -> list[Site]:
@@ -62,6 +64,22 @@ async def turn_replication_off(world: World, _standby: Site) -> None:
 async def inspect_standby(world: World, _standby: Site) -> None:
     await check_standby(world)
     await check_readable(world)
+
+
+@step(1.5, lambda world: open_topics(world) if world.replicating else [])
+async def publish_over_slow_link(world: World, topic: Topic) -> None:
+    """Replicate through one broker of the standby. The link or the topic may end in between."""
+    link, standby = LongLink(round_trip_s=0.05, rate_bytes=MBIT / 4), world.standby
+    async with link.port_to(int(standby.addresses.rpartition(":")[2])) as port:
+        await world.admin.clusters.update(standby.name, f"magnetar://{LOOPBACK}:{port}")
+        await world.publish(topic, world.random.randint(20, 60))
+        if world.chance(0.5):
+            link.cut()
+            link.heal()
+        if world.chance(0.5):
+            await world.admin.topics.unload(full(topic))
+        await check_standby(world)
+        await world.admin.clusters.update(standby.name, standby.url)
 
 
 @step(3, replicated_standby)
