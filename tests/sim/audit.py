@@ -64,6 +64,7 @@ class MetadataAudit:
         self.on_new_ensemble: Callable[[LedgerMetadata], None] = lambda _: None
         self.on_created: Callable[[LedgerMetadata], None] = lambda _: None
         self.on_topic: Callable[[TopicRecord, TopicRecord], None] = lambda *_: None
+        self.on_new_owner: Callable[[str], None] = lambda _: None
         self.repairs = 0
         tree.observers.append(self.observe)
 
@@ -212,6 +213,7 @@ class MetadataAudit:
         name = after.name
         if before.owner != after.owner and after.owner is not None:
             self.owner_changes += 1
+            self.on_new_owner(name)
             epoch = before.owner.epoch if before.owner else 0
             given_up = before.owner is not None and after.owner == replace(
                 before.owner, incarnation=RELEASED

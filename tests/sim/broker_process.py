@@ -394,15 +394,11 @@ class ClientConnection:
         if self._consumer is not None:
             world = self._process.world
             topic = self._broker.registry.get(world.topic)
-            token = self._consumer.return_token
-
-            def note_if_closing() -> None:
-                if topic is None or topic.closing:
-                    world.losses.unnoticed.add(token)
-
-            note_if_closing()
-            if topic is not None:  # a crash is counted only once the worker has not returned
-                world.loop.after(topic.policies.consumer_return_ms / 1000, note_if_closing)
+            if topic is None or topic.closing:
+                world.losses.unnoticed.add(self._consumer.return_token)
+            else:
+                until_s = world.loop.time() + topic.policies.consumer_return_ms / 1000
+                world.losses.expected_until_s[self._consumer.return_token] = until_s
             self._consumer.connection_lost()
         if self._onward is not None:
             self._onward.close()

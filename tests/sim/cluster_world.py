@@ -120,6 +120,7 @@ class ClusterWorld(World):
             **(plan.policies if plan else {}),
         )
         self.losses = Losses()
+        self.audit.on_new_owner = self._note_new_owner
         self.failed_once: set[tuple[str, int]] = set()
         """The never-acknowledged messages that a consumer has already failed once."""
         self.broker_processes = [BrokerProcess(self, f"b{n}") for n in range(2)]
@@ -187,6 +188,10 @@ class ClusterWorld(World):
         if record is None or record.owner is None:
             return None
         return next(b for b in self.broker_processes if b.name == record.owner.broker_id)
+
+    def _note_new_owner(self, topic: str) -> None:
+        if topic == self.topic:
+            self.losses.owner_changed(self.loop.time())
 
     def move_owner(self) -> bool:
         """Force another broker to load the topic, so that only fencing stops the old owner."""

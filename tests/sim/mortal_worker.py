@@ -57,6 +57,13 @@ class Losses:
         self.deaths: list[Death] = []
         self.unnoticed: set[str] = set()
         """Return tokens of the streams whose topic began to close before a crash could count."""
+        self.expected_until_s: dict[str, float] = {}
+        """For each lost stream, the end of its grace period. A crash counts only then."""
+
+    def owner_changed(self, now_s: float) -> None:
+        self.unnoticed.update(
+            token for token, until_s in self.expected_until_s.items() if now_s < until_s
+        )
 
     def check(self, dead: set[Name], max_deliveries: int) -> list[str]:
         """Check the number of workers that each message killed (I30).

@@ -27,3 +27,12 @@ def test_only_a_death_that_a_closing_topic_could_not_see_goes_uncounted() -> Non
 def test_one_owner_counts_every_death_also_during_faults() -> None:
     assert violations("1-1", "1-2", "2-1", after_heal=False) == []
     assert violations("1-1", "1-2", "1-3", after_heal=False)
+
+
+def test_a_change_of_owner_excuses_only_a_death_whose_grace_period_is_running() -> None:
+    losses = Losses()
+    losses.expected_until_s.update({"1-1": 4.0, "1-2": 6.0})
+
+    losses.owner_changed(5.0)
+
+    assert losses.unnoticed == {"1-2"}
