@@ -8,7 +8,7 @@ receiving side on the right::
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
 A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
-identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G16 refer to
+identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G17 refer to
 rules in docs/protocol.md.
 
 Modules, in reading order:
