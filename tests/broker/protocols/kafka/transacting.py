@@ -63,11 +63,18 @@ class Producer:
 
 async def committed_values(raw, offset=0) -> tuple[list[bytes], int]:
     """Return what a consumer with read_committed gets, and the last stable offset."""
-    request = wire.fetch("t", [offset])
-    request.isolation_level = 1
-    result = (await raw.call(request)).topics[0].partitions[0]
-    assert not result.error
-    return [*wire.values_in(result.records).values()], result.last_stable_offset
+    values = []
+    for _ in range(1_000):  # a response ends early if its bookie lacks the newest entries
+        request = wire.fetch("t", [offset])
+        request.isolation_level = 1
+        result = (await raw.call(request)).topics[0].partitions[0]
+        assert not result.error
+        values += wire.values_in(result.records).values()
+        for header in map(kafka.header_of, wire.batches_in(result.records)):
+            offset = header.base_offset + header.last_offset_delta + 1
+        if not result.records or offset >= result.last_stable_offset:
+            return values, result.last_stable_offset
+    raise AssertionError("the partition has no end")
 
 
 async def stable_offset(raw) -> tuple[int, int]:
