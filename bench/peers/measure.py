@@ -9,6 +9,7 @@ from array import array
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from statistics import median
 from typing import Final, NamedTuple
 
 from bench.magnetar_rows import next_number, resident_mb
@@ -23,6 +24,7 @@ from server.local.commands import tree_environment
 from server.local.processes import Child, ProcessFailed, start
 
 WARM_UP_S: Final = 1.5
+MAX_CATCH_UP_S: Final = 5
 LIMIT_S: Final = 120.0
 
 
@@ -47,7 +49,7 @@ class _Sample(NamedTuple):
 
 
 class _Run:
-    """The clients of one workload on one topic."""
+    """The clients of one workload."""
 
     def __init__(
         self, system: System, workload: Workload, path: Path, java: JavaClients | None
@@ -96,6 +98,14 @@ class _Run:
                 return
             time.sleep(0.005)
 
+    def wait_until_on_schedule(self) -> None:
+        """Wait while paced producers make up for the time in which their topics were loaded."""
+        for _ in range(MAX_CATCH_UP_S):
+            before = self.counters[Counter.CONFIRMED]
+            time.sleep(1)
+            if abs((self.counters[Counter.CONFIRMED] - before) / self._workload.rate - 1) < 0.1:
+                return
+
     def _state_of(self, role: str) -> int:
         return self.counters[Counter[role.upper()]]
 
@@ -118,7 +128,7 @@ class _Run:
 def measure(
     system: System, workload: Workload, folder: Path, seconds: float, java: JavaClients | None
 ) -> Measured:
-    """Run the workload on a new topic. With consumers, the rate is that of their deliveries.
+    """Run the workload on new topics. With consumers, the rate is that of their deliveries.
 
     Raises ProcessFailed, also if a subscription does not get every confirmed message.
     """
@@ -128,14 +138,20 @@ def measure(
     counters = run.counters
     is_consumed = workload.subscriptions and not workload.drained
     counted = Counter.CONSUMED if is_consumed else Counter.CONFIRMED
-    with system.topic(topic, workload.partitions), ExitStack() as stack:
+    with ExitStack() as stack:
+        for name in workload.topic_names(topic):
+            stack.enter_context(system.topic(name, workload.partitions))
         stack.callback(run.set_phase, Phase.ENDED)
         if is_consumed:
             run.start("consumer", stack)
         run.start("producer", stack)
         # A system may still be creating partitions, so each of them must confirm messages first.
         ready = 2 * KEYS if workload.partitions > 1 else workload.window
-        run.wait_for(lambda: counters[counted] >= ready or workload.rate > 0)
+        if workload.rate:
+            ready = 2 * workload.topics * workload.partitions
+        run.wait_for(lambda: counters[counted] >= ready)
+        if workload.rate:
+            run.wait_until_on_schedule()
         time.sleep(WARM_UP_S)
         first = run.sample(counted)
         run.set_phase(Phase.MEASURING)
@@ -156,7 +172,10 @@ def measure(
         if workload.subscriptions:
             latencies_ns["consumer"] = run.finish("consumer")
     os.sync()  # so that the next system does not pay for this one's unsynced writes
-    return Measured({**_figures(first, last), "server_memory_mb": memory_mb}, latencies_ns)
+    figures = {**_figures(first, last), "server_memory_mb": memory_mb}
+    if latencies_ns["producer"]:
+        figures["confirmation_p50_ms"] = round(median(latencies_ns["producer"]) / 1e6, 2)
+    return Measured(figures, latencies_ns)
 
 
 def _figures(first: _Sample, last: _Sample) -> Figures:

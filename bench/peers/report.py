@@ -26,6 +26,7 @@ FIGURES: Final = {
     "server_cpu_us": "CPU time of the servers per message, in µs",
     "broker_cpu_us": "Of that, the CPU time of Magnetar's broker, in µs",
     "client_cpu_us": "CPU time of the clients per message, in µs",
+    "confirmation_p50_ms": "Median time from the send to its confirmation, in ms",
     "written_bytes": "Bytes written to files per message",
     "server_memory_mb": "Resident memory of the servers, in MB",
 }

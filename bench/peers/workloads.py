@@ -16,18 +16,22 @@ class Workload:
     """A load from producers, and from `consumers` consumers on each of `subscriptions`.
 
     The producers together keep `window` messages unconfirmed or, if `rate` is set, send that many
-    per second. With several partitions, messages cycle through `KEYS` keys.
+    per second. With several partitions, messages cycle through `KEYS` keys. With several topics,
+    each has one producer.
     """
 
     name: str
     title: str
     size_bytes: int = 1_024
+    topics: int = 1
     partitions: int = 1
     producers: int = 1
     window: int = 5_000
     rate: int = 0
     has_batches: bool = True
     """Whether a producer collects messages into batches."""
+    kafka_batch_bytes: int = 128 << 10
+    """The `batch.size` of a Kafka producer that collects messages."""
     subscriptions: int = 0
     consumers: int = 1
     acknowledges_each: bool = False
@@ -42,6 +46,9 @@ class Workload:
     def has_latencies(self) -> bool:
         """Whether latencies mean more than the length of the producers' own queue."""
         return bool(self.rate) or self.window <= self.producers
+
+    def topic_names(self, prefix: str) -> list[str]:
+        return [prefix, *(f"{prefix}-{number}" for number in range(1, self.topics))]
 
     def for_client(self, client: str) -> Workload:
         if client == "kafka" and self.producers > KAFKA_PRODUCERS:
@@ -59,6 +66,13 @@ _ALL: Final = (
         "100-partitions", "100 keyed partitions", partitions=100, skipped_clients=("rabbitmq",)
     ),
     Workload(
+        "small-batches",
+        "100 partitions in batches of four",
+        partitions=100,
+        kafka_batch_bytes=4_600,
+        skipped_clients=("magnetar", "pulsar", "rabbitmq"),
+    ),
+    Workload(
         "100-producers",
         "producers that await each send",
         producers=100,
@@ -67,6 +81,23 @@ _ALL: Final = (
     ),
     Workload("one-at-a-time", "one message at a time", window=1, has_batches=False),
     Workload("paced", "1,000 per second", rate=1_000, has_batches=False, subscriptions=1),
+    Workload(
+        "paced-partitions",
+        "10,000 per second on 10 keyed partitions",
+        partitions=10,
+        rate=10_000,
+        subscriptions=1,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
+    Workload(
+        "1000-topics",
+        "1,000 topics with two messages per second each",
+        topics=1_000,
+        producers=1_000,
+        rate=2_000,
+        has_batches=False,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
     Workload(
         "work-queue",
         "work queue of 32 consumers",

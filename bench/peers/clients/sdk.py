@@ -14,7 +14,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import cycle
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any, Final
 
@@ -111,10 +111,8 @@ async def produce(
 ) -> array[int]:
     # With default settings, the SDK forms a batch only while an earlier one is in flight.
     is_batching = workload.has_batches or workload.has_latencies
-    producers = [
-        await client.create_producer(topic, batching_enabled=is_batching)
-        for _ in range(workload.producers)
-    ]
+    names = islice(cycle(workload.topic_names(topic)), workload.producers)
+    producers = [await client.create_producer(one, batching_enabled=is_batching) for one in names]
     load = Load(workload, counters, [producer.send for producer in producers])
     counters[Counter.PRODUCER] = State.READY
     await load.run()

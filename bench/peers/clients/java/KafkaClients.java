@@ -25,7 +25,7 @@ final class KafkaClients implements Clients {
         boolean hasBatches = run.flag("has_batches");
         Map<String, Object> settings = Map.of(
                 "bootstrap.servers", run.text("address"),
-                "batch.size", hasBatches ? 128 << 10 : 16 << 10,
+                "batch.size", hasBatches ? run.number("kafka_batch_bytes") : 16 << 10,
                 "linger.ms", hasBatches ? 5 : 0,
                 "enable.metrics.push", false);
         var producer = new KafkaProducer<>(settings, new StringSerializer(), new ByteArraySerializer());

@@ -8,6 +8,7 @@ import org.apache.pulsar.client.api.SubscriptionType;
 final class PulsarClients implements Clients {
     private final Run run;
     private final PulsarClient client;
+    private int producers;
 
     PulsarClients(Run run) throws Exception {
         this.run = run;
@@ -16,7 +17,9 @@ final class PulsarClients implements Clients {
     }
 
     public Producer openProducer() throws Exception {
-        var producer = client.newProducer().topic(run.text("topic")).enableBatching(run.flag("has_batches")).create();
+        int number = producers++ % run.number("topics");
+        String topic = run.text("topic") + (number == 0 ? "" : "-" + number);
+        var producer = client.newProducer().topic(topic).enableBatching(run.flag("has_batches")).create();
         return (key, body, done) -> {
             var message = producer.newMessage().value(body);
             if (key != null) message.key(key);
