@@ -38,8 +38,8 @@ from bookie.record import (
     encode_commit_header,
     encode_file_header,
     encode_files,
-    encode_record_header,
 )
+from ledger.record_header import encode_record_header
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import AppendFile, DiskFull
 from magnetar.runtime.network import Buffer

@@ -40,6 +40,8 @@ from typing import Final, NamedTuple, NewType
 
 from crc32c import crc32c
 
+from ledger.record_header import ADD_RECORD, CHECKED_FIELDS
+from ledger.record_header import RECORD_HEADER_BYTES as RECORD_HEADER_BYTES
 from ledger.wire import entry_digest
 from magnetar.errors import InvalidFrame
 from magnetar.ids import EntryId, LedgerId
@@ -52,20 +54,18 @@ FORMAT_VERSION: Final = 1
 
 _FILE_HEADER = struct.Struct(">8sIQQ")
 _COMMIT_HEADER = struct.Struct(">4sQQQIIQQ")
-_RECORD_HEADER = struct.Struct(">BBHIQqqI")
 _CRC = struct.Struct(">I")
 _FILE_MAGIC: Final = b"MAGNETAR"
 COMMIT_MAGIC: Final = b"\xc7MT\x01"
 
 FILE_HEADER_BYTES: Final = _FILE_HEADER.size + _CRC.size
 COMMIT_HEADER_BYTES: Final = _COMMIT_HEADER.size + _CRC.size
-RECORD_HEADER_BYTES: Final = _RECORD_HEADER.size + _CRC.size
 
 
 class RecordKind(IntEnum):
     """The type of a log record."""
 
-    ADD = 1
+    ADD = ADD_RECORD
     """An entry, or a group of entries."""
     LEDGER_STATE = 2
     """The whole state of a ledger (`bookie.ledger_state.LedgerState`)."""
@@ -187,25 +187,9 @@ def parse_commit_header(data: Buffer) -> CommitHeader:
     return CommitHeader(nonce, sequence, offset, length, count, mark)
 
 
-def encode_record_header(
-    kind: int,
-    length: int,
-    ledger_id: LedgerId,
-    entry_id: EntryId,
-    last_add_confirmed: EntryId,
-    digest: int,
-    count: int = 1,
-) -> bytes:
-    """Encode the header of a record whose digest is already known."""
-    head = _RECORD_HEADER.pack(
-        kind, 0, count - 1, length, ledger_id, entry_id, last_add_confirmed, digest
-    )
-    return head + _CRC.pack(crc32c(head))
-
-
 def parse_record_header(data: Buffer) -> RecordHeader:
     """Parse a record header. Raises InvalidFrame."""
-    return RecordHeader._make(_RECORD_HEADER.unpack(_check_crc(data, RECORD_HEADER_BYTES)))
+    return RecordHeader._make(CHECKED_FIELDS.unpack(_check_crc(data, RECORD_HEADER_BYTES)))
 
 
 def encode_files(file_ids: tuple[FileId, ...]) -> bytes:

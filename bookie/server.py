@@ -19,6 +19,7 @@ from bookie.limits import ServerLimits
 from bookie.memory import ReadAccount, ReadMemory
 from bookie.pace import ReadTurns
 from bookie.storage import BookieStorage
+from ledger.add_frames import decode_add_batch, decode_add_records, encode_add_records_reply
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake, encode_error
 from ledger.wire import (
     AddRequest,
@@ -29,7 +30,6 @@ from ledger.wire import (
     ReadRequest,
     Status,
     decode_add,
-    decode_add_batch,
     decode_message,
     encode_add_reply,
     encode_read_lac_reply,
@@ -157,6 +157,8 @@ class _ServerLink:
         try:
             if not self._ready:
                 self._on_handshake_frame(frame)
+            elif frame[:1] == bytes([Kind.ADD_RECORDS]):
+                self._add_records(frame)
             elif frame[:1] == _ADD_KIND:
                 self._add(frame, [decode_add(frame)])
             elif frame[:1] == _ADD_BATCH_KIND:
@@ -214,6 +216,22 @@ class _ServerLink:
         for request_id, add in enumerate(adds, int.from_bytes(frame[1:9], "big")):
             on_done = partial(reply, request_id, began_s)
             store(add, _logged(add, on_done) if self._logs_adds else on_done)
+
+    def _add_records(self, frame: memoryview) -> None:
+        request_id = int.from_bytes(frame[1:9], "big")
+        adds = decode_add_records(frame)
+        statuses = bytearray(len(adds))
+        left = len(adds)
+
+        def added(index: int, status: Status) -> None:
+            nonlocal left
+            statuses[index] = status
+            left -= 1
+            if not left and not self._closed:
+                self._link.send_now(encode_add_records_reply(request_id, statuses))
+
+        for index, add in enumerate(adds):
+            self._storage.add(add, partial(added, index))
 
     def _dispatch(self, frame: memoryview) -> None:
         request_id, message = decode_message(frame)

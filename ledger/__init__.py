@@ -33,6 +33,8 @@ Connections to bookies:
 
 - ``wire``, ``handshake``: the frames and the authentication
 - ``entry_group``: several entries in one add
+- ``record_header``: the header with which a bookie stores an add
+- ``add_frames``: the frames that carry many adds
 - ``bookie_client``, ``framed_client``: the client interface and its implementation
 - ``bookie_link``: the connection to one bookie
 
@@ -40,6 +42,7 @@ The logs of a topic:
 
 - ``position``, ``log_entry``, ``log_positions``: entries and their positions
 - ``topic_record``: updates the topic's metadata, for as long as this broker owns the topic
+- ``append``: an entry that waits to be stored
 - ``chain``: rolls over from one ledger to the next
 - ``managed_log``: stores the messages, like Pulsar's managed ledger
 - ``state_log``: stores the topic's state, such as consumers' acknowledgements

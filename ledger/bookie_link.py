@@ -9,9 +9,8 @@ they fail with UNKNOWN immediately, so that the caller can try another bookie. A
 fails all pending requests with UNKNOWN. If a request times out and nothing was received in the
 meantime, the connection is considered dead and is closed.
 
-The first add in a turn of the event loop is sent alone. Further adds in the same turn share one
-frame, if the bookie supports that. A group is sent entry by entry unless the bookie is known to
-support groups.
+The adds of one turn of the event loop share a request, whatever their ledgers are (R23). An older
+bookie gets them in the frames that it knows, and a group entry by entry unless it supports groups.
 
 A firewall may drop an idle connection and silently discard later packets. So requests sent after an
 idle period are kept until any frame arrives. If none arrives soon, they are sent again on a new
@@ -24,14 +23,17 @@ import asyncio
 import contextlib
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NamedTuple
 
+from ledger.add_frames import decode_add_records_reply, encode_add_batch, encode_add_records
 from ledger.handshake import (
     ADD_BATCHES,
     GROUP_ADDS,
     NONCE_BYTES,
+    RECORD_ADDS,
     STATE_ADDS,
     STRIPE_READS,
     ClientHandshake,
@@ -41,6 +43,7 @@ from ledger.limits import BookieClientLimits
 from ledger.wire import (
     AddRequest,
     Kind,
+    OnStatus,
     ReadLacReply,
     ReadReply,
     Status,
@@ -49,7 +52,6 @@ from ledger.wire import (
     decode_read_lac_reply,
     decode_read_reply,
     encode_add,
-    encode_add_batch,
     peek,
     without_state_flag,
 )
@@ -60,9 +62,9 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Buffer, FrameLink, Network
 from metadata.cluster import ClusterKeys
 
-BATCH_BYTES: Final = 256 << 10
-"""The max size of the bodies in one batch of adds."""
-BATCH_ADDS: Final = 1_024
+REQUEST_BYTES: Final = 256 << 10
+"""The max size of the bodies in a request with several adds."""
+REQUEST_ADDS: Final = 1_024
 
 _log = logging.getLogger(__name__)
 
@@ -77,8 +79,30 @@ class LinkState(Enum):
     CLOSED = "closed"
 
 
-_PendingAdd = tuple[float, Callable[[Status], None]]
-"""The deadline and the callback of an add. A plain tuple is much faster to create."""
+@dataclass(slots=True)
+class _Adds:
+    """The adds of one request, and their callbacks."""
+
+    requests: list[AddRequest] = field(default_factory=list)
+    callbacks: list[OnStatus] = field(default_factory=list)
+    size_bytes: int = 0
+    deadline_s: float = 0.0
+
+    def append(self, request: AddRequest, on_reply: OnStatus) -> None:
+        self.requests.append(request)
+        self.callbacks.append(on_reply)
+
+    def complete(self, statuses: Sequence[Status]) -> None:
+        """Call each callback. One that raises does not keep the other ledgers from their reply."""
+        for on_reply, status in zip(self.callbacks, statuses, strict=True):
+            try:
+                on_reply(status)
+            except Exception as error:
+                context = {"message": "cannot handle the reply to an add", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+
+    def fail(self, status: Status) -> None:
+        self.complete([status] * len(self.callbacks))
 
 
 class _PendingRead(NamedTuple):
@@ -118,9 +142,10 @@ class BookieLink:
         self._link: FrameLink | None = None
         self._connection = 0
         self._request_id = 0
-        self._adds: dict[int, _PendingAdd] = {}
+        self._adds: dict[int, _Adds] = {}
         self._reads: dict[int, _PendingRead | _PendingReadLac] = {}
-        self._early: list[tuple[Buffer, ...]] = []
+        self._early: dict[int, Sequence[Buffer]] = {}
+        """The frames for the next connection, by their request ids."""
         self._early_bytes = 0
         self._backoff_s = 0.0
         self._retry_at_s = 0.0
@@ -132,12 +157,9 @@ class BookieLink:
         it was idle.
         """
         self._handshake: ClientHandshake | None = None
-        self._takes_state = self._takes_batches = self._takes_groups = False
-        self._takes_filters = False
-        self._batch: list[AddRequest] | None = None
-        """The unsent adds with the latest request ids, or None if no batch is being collected."""
-        self._batch_bytes = 0
-        self._batch_deadline_s = 0.0
+        self._features = 0
+        self._unsent = _Adds()
+        self._is_send_due = False
         self.unreachable = False
         """Whether the last attempt to connect failed."""
         self._opened: asyncio.Future[None] | None = None
@@ -146,59 +168,82 @@ class BookieLink:
     # -- requests ------------------------------------------------------------------------------
 
     def next_request_id(self) -> int:
-        """Return the next request id. Ids are consecutive, so one reply can cover many adds."""
-        self._send_batch()
+        """Return the id for a read, which follows all adds that were submitted before."""
+        self._send_adds()
         self._request_id += 1
         return self._request_id
 
     @property
     def has_pending(self) -> bool:
         """Whether any request is waiting for its reply."""
-        return bool(self._adds or self._reads)
+        return bool(self._adds or self._reads or self._unsent.requests)
 
     @property
     def takes_filters(self) -> bool:
         """Whether the bookie is known to support reads with a `StripeFilter`."""
-        return self._takes_filters and self.state is LinkState.READY
+        return bool(self._features & STRIPE_READS) and self.state is LinkState.READY
 
-    def submit_add(self, request: AddRequest, on_reply: Callable[[Status], None]) -> None:
-        """Send an add. If it cannot be sent, `on_reply` receives UNKNOWN or OVERLOADED."""
-        if request.count > 1 and not (self._takes_groups and self.state is LinkState.READY):
-            add_singly(request, self.submit_add, on_reply)
+    def submit_add(self, request: AddRequest, on_reply: OnStatus) -> None:
+        """Send an add in the next turn. If it cannot be sent, it gets UNKNOWN or OVERLOADED."""
+        unsent = self._unsent
+        size_bytes = unsent.size_bytes + len(request.body)
+        if size_bytes > REQUEST_BYTES or len(unsent.requests) == REQUEST_ADDS:
+            self._send_adds()
+            unsent = self._unsent
+            size_bytes = len(request.body)
+        unsent.size_bytes = size_bytes
+        unsent.requests.append(request)
+        unsent.callbacks.append(on_reply)
+        if not self._is_send_due:
+            self._is_send_due = True
+            asyncio.get_running_loop().call_soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        self._is_send_due = False
+        self._send_adds()
+
+    def _send_adds(self) -> None:
+        adds = self._unsent
+        if not adds.requests:
             return
-        batch, size_bytes = self._batch, len(request.body)
-        self._batch_bytes += size_bytes
-        if batch is not None and self._batch_bytes <= BATCH_BYTES and len(batch) < BATCH_ADDS:
-            self._request_id += 1
-            self._adds[self._request_id] = self._batch_deadline_s, on_reply
-            batch.append(request)
-            return
-        request_id, loop = self.next_request_id(), asyncio.get_running_loop()
-        refusal = self._refusal(size_bytes)
-        if refusal is not None:
-            loop.call_soon(on_reply, refusal)
+        self._unsent = _Adds()
+        if (refusal := self._refusal(adds.size_bytes)) is not None:
+            asyncio.get_running_loop().call_soon(adds.fail, refusal)
             return
         now_s = self._clock.monotonic_s()
-        deadline_s = now_s + self._limits.add_timeout_s
-        self._adds[request_id] = deadline_s, on_reply
-        if self._takes_batches and self._is_known_alive(now_s):
-            self._batch, self._batch_bytes, self._batch_deadline_s = [], 0, deadline_s
-            loop.call_soon(self._send_batch)  # runs before the link writes what follows
-        self._send(encode_add(request_id, request), size_bytes, now_s)
+        adds.deadline_s = now_s + self._limits.add_timeout_s
+        if self.state is LinkState.READY and not self._features & RECORD_ADDS:
+            self._send_to_older_bookie(adds, now_s)
+            return
+        request_id = self._track(adds)
+        frame = encode_add_records(request_id, adds.requests)
+        self._send(request_id, frame, adds.size_bytes, now_s, is_last=True)
 
-    def _is_known_alive(self, now_s: float) -> bool:
-        """Return whether requests can be sent without keeping them for a new connection."""
-        return (
-            self.state is LinkState.READY
-            and self._probe_started_s is None
-            and now_s - self._last_received_s < self._limits.idle_s
-        )
+    def _track(self, adds: _Adds) -> int:
+        self._request_id += 1
+        self._adds[self._request_id] = adds
+        return self._request_id
 
-    def _send_batch(self) -> None:
-        batch, self._batch = self._batch, None
-        if batch:
-            assert self._link is not None
-            self._link.send(*encode_add_batch(self._request_id - len(batch) + 1, batch))
+    def _send_to_older_bookie(self, adds: _Adds, now_s: float) -> None:
+        """Give each add a request id of its own, and send the frames that the bookie knows."""
+        known = _Adds()
+        for request, on_reply in zip(adds.requests, adds.callbacks, strict=True):
+            if request.count > 1 and not self._features & GROUP_ADDS:
+                add_singly(request, known.append, on_reply)
+            else:
+                known.append(request, on_reply)
+        first_id = self._request_id + 1
+        for request, on_reply in zip(known.requests, known.callbacks, strict=True):
+            self._track(_Adds([request], [on_reply], len(request.body), adds.deadline_s))
+        if self._features & ADD_BATCHES:
+            frame = encode_add_batch(first_id, known.requests)
+            self._send(first_id, frame, adds.size_bytes, now_s, is_last=True)
+            return
+        for request_id, request in enumerate(known.requests, first_id):
+            single: tuple[Buffer, ...] = encode_add(request_id, request)
+            if not self._features & STATE_ADDS:
+                single = without_state_flag(single)
+            self._send(request_id, single, len(request.body), now_s)
 
     def submit_read(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadReply], None]
@@ -210,7 +255,7 @@ class BookieLink:
             return
         now_s = self._clock.monotonic_s()
         self._reads[request_id] = _PendingRead(now_s + self._limits.read_timeout_s, on_reply)
-        self._send((frame,), len(frame), now_s)
+        self._send(request_id, (frame,), len(frame), now_s)
 
     def submit_read_lac(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadLacReply], None]
@@ -222,7 +267,7 @@ class BookieLink:
             return
         now_s = self._clock.monotonic_s()
         self._reads[request_id] = _PendingReadLac(now_s + self._limits.read_timeout_s, on_reply)
-        self._send((frame,), len(frame), now_s)
+        self._send(request_id, (frame,), len(frame), now_s)
 
     def _refusal(self, size_bytes: int) -> Status | None:
         """Return the status with which to fail a request, or None if it can be sent or queued.
@@ -253,15 +298,24 @@ class BookieLink:
             self._connect(self._connection), name=f"connect to bookie {self._bookie}"
         )
 
-    def _send(self, parts: tuple[Buffer, ...], size_bytes: int, now_s: float) -> None:
+    def _send(
+        self,
+        request_id: int,
+        frame: Sequence[Buffer],
+        size_bytes: int,
+        now_s: float,
+        *,
+        is_last: bool = False,
+    ) -> None:
+        """Send a frame or keep it. With `is_last`, do not wait for more frames in this turn."""
         if self.state is LinkState.READY:
             assert self._link is not None
-            self._link.send(*(parts if self._takes_state else without_state_flag(parts)))
+            (self._link.send_now if is_last else self._link.send)(*frame)
             if self._probe_started_s is None:
                 if now_s - self._last_received_s < self._limits.idle_s:
                     return
                 self._probe_started_s = now_s
-        self._early.append(parts)
+        self._early[request_id] = frame
         self._early_bytes += size_bytes
 
     # -- opening -------------------------------------------------------------------------------
@@ -309,20 +363,20 @@ class BookieLink:
         assert self._link is not None
         self.state, self.unreachable = LinkState.READY, False
         self._backoff_s = 0.0
-        self._takes_state = bool(handshake.features & STATE_ADDS)
-        self._takes_batches = bool(handshake.features & ADD_BATCHES)
-        self._takes_groups = bool(handshake.features & GROUP_ADDS)
-        self._takes_filters = bool(handshake.features & STRIPE_READS)
+        self._features = handshake.features
         early = self._early
         self._mark_alive()
-        for parts in early:
-            self._send(parts, sum(map(len, parts)), self._last_received_s)
+        for request_id, frame in early.items():
+            if self._features & RECORD_ADDS or frame[0][0] != Kind.ADD_RECORDS:
+                self._send(request_id, frame, sum(map(len, frame)), self._last_received_s)
+            elif (adds := self._adds.pop(request_id, None)) is not None:
+                self._send_to_older_bookie(adds, self._last_received_s)
 
     def _mark_alive(self) -> None:
         """Record that a frame arrived, and discard the requests that were kept for resending."""
         self._last_received_s = self._clock.monotonic_s()
         self._probe_started_s = None
-        self._early, self._early_bytes = [], 0
+        self._early, self._early_bytes = {}, 0
 
     def _on_handshake_frame(self, frame: memoryview) -> None:
         handshake, opened, link = self._handshake, self._opened, self._link
@@ -354,18 +408,17 @@ class BookieLink:
         else:
             self._mark_alive()
         kind, request_id = peek(frame)
+        if kind == Kind.ADD_RECORDS_REPLY:
+            self._complete_adds(request_id, decode_add_records_reply(frame))
+            return
         if kind == Kind.ADD_REPLY:
             reply = decode_add_reply(frame)
-            adds, status = self._adds, reply.status
             if reply.count > self._request_id:
                 raise InvalidFrame(
                     f"invalid add reply: it covers {reply.count} adds, more than were sent"
                 )
             for add_id in range(request_id, request_id + reply.count):
-                add = adds.pop(add_id, None)
-                if add is not None:
-                    _, on_reply = add
-                    on_reply(status)
+                self._complete_adds(add_id, (reply.status,))
             return
         read = self._reads.pop(request_id, None)
         if kind == Kind.READ_REPLY:
@@ -383,6 +436,16 @@ class BookieLink:
         ):
             _fail_read(read)
 
+    def _complete_adds(self, request_id: int, statuses: Sequence[Status]) -> None:
+        if (adds := self._adds.get(request_id)) is None:
+            return
+        if len(statuses) != len(adds.callbacks):
+            raise InvalidFrame(
+                f"invalid add reply: it has {len(statuses)} statuses for {len(adds.callbacks)} adds"
+            )
+        del self._adds[request_id]
+        adds.complete(statuses)
+
     def sweep(self, now_s: float) -> None:
         """Complete each timed-out request with UNKNOWN, and close the connection if it is dead."""
         since_s = self._probe_started_s
@@ -391,12 +454,10 @@ class BookieLink:
         expired = False
         while self._adds:
             request_id = next(iter(self._adds))
-            deadline_s, on_reply = self._adds[request_id]
-            if deadline_s > now_s:
+            if self._adds[request_id].deadline_s > now_s:
                 break
             expired = True
-            del self._adds[request_id]
-            on_reply(Status.UNKNOWN)
+            self._adds.pop(request_id).fail(Status.UNKNOWN)
         while self._reads:
             request_id = next(iter(self._reads))
             if self._reads[request_id].deadline_s > now_s:
@@ -440,7 +501,7 @@ class BookieLink:
 
     def _drop(self) -> None:
         self._connection += 1
-        link, self._link, self._batch = self._link, None, None
+        link, self._link = self._link, None
         if link is not None:
             link.close()
         opened, self._opened, self._handshake = self._opened, None, None
@@ -450,12 +511,12 @@ class BookieLink:
                     ConnectionFailed(f"the connection to bookie {self._bookie} was lost")
                 )
                 opened.exception()
-        self._early, self._early_bytes, self._probe_started_s = [], 0, None
+        self._early, self._early_bytes, self._probe_started_s = {}, 0, None
         adds, self._adds = self._adds, {}
         reads, self._reads = self._reads, {}
         soon = asyncio.get_running_loop().call_soon
-        for _, on_reply in adds.values():
-            soon(on_reply, Status.UNKNOWN)
+        for request in adds.values():
+            soon(request.fail, Status.UNKNOWN)
         for read in reads.values():
             soon(_fail_read, read)
 

@@ -45,7 +45,9 @@ GROUP_ADDS: Final = 4
 """The handshake feature bit for adds of a group of entries. It implies `ADD_BATCHES`."""
 STRIPE_READS: Final = 8
 """The handshake feature bit for reads with a `StripeFilter`."""
-FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS | STRIPE_READS
+RECORD_ADDS: Final = 16
+"""The handshake feature bit for ADD_RECORDS frames. It implies `GROUP_ADDS`."""
+FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS | STRIPE_READS | RECORD_ADDS
 """The optional protocol features that this version supports, as a bit mask.
 
 A connection uses only the features that both sides support.

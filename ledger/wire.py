@@ -4,9 +4,6 @@
     ADD          u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest | body
                  flags: 1 recovery, 2 state, 4 the body is a group (`ledger.entry_group`); the
                  last two only on links that agreed on them, see the handshake
-    ADD_BATCH    u32 count | count x (u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest |
-                 u32 length) | bodies       `count` adds with consecutive request ids; only on
-                 links that agreed on it
     ADD_REPLY    u8 status | u32 count      covers `count` adds from the request id on
     READ         u64 ledger | i64 first entry | u32 max entries | u32 max bytes | u8 flags
                  flags: 1 fence, 2 a `StripeFilter` follows, only on links that agreed on it:
@@ -16,16 +13,16 @@
     READ_LAC     u64 ledger | u8 flags
     READ_LAC_REPLY  u8 status | i64 LAC | i64 last entry
 
-The handshake frames are in `ledger.handshake`. The codec does no I/O. The body of a decoded add is
-a view of the frame, so copy it if it outlives the call. The bodies of read replies are copied.
-Every decoder raises InvalidFrame on malformed bytes.
+The handshake frames are in `ledger.handshake`, and those with many adds in `ledger.add_frames`. The
+codec does no I/O. The body of a decoded add is a view of the frame, so copy it if it outlives the
+call. The bodies of read replies are copied. Every decoder raises InvalidFrame on malformed bytes.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from itertools import pairwise
 from typing import Final
@@ -59,6 +56,8 @@ class Kind(IntEnum):
     READ_LAC = 20
     READ_LAC_REPLY = 21
     ADD_BATCH = 22
+    ADD_RECORDS = 23
+    ADD_RECORDS_REPLY = 24
 
 
 class Status(IntEnum):
@@ -86,8 +85,6 @@ NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
 
 _HEADER = struct.Struct(">BQ")
 _ADD = struct.Struct(">BQQqqBI")
-_ADD_BATCH = struct.Struct(">BQI")
-_BATCHED_ADD = struct.Struct(">QqqBII")
 _ADD_REPLY = struct.Struct(">BQBI")
 _READ = struct.Struct(">BQQqIIB")
 _STRIPE_FILTER = struct.Struct(">IBQ")
@@ -97,10 +94,10 @@ _READ_LAC = struct.Struct(">BQQB")
 _READ_LAC_REPLY = struct.Struct(">BQBqq")
 _DIGEST = struct.Struct(">QqqI")
 
-_RECOVERY_FLAG = 1
-_STATE_FLAG = 2
+RECOVERY_FLAG: Final = 1
+STATE_FLAG: Final = 2
 _GROUP_FLAG = 4
-_ADD_FLAGS: Final = _RECOVERY_FLAG | _STATE_FLAG | _GROUP_FLAG
+_ADD_FLAGS: Final = RECOVERY_FLAG | STATE_FLAG | _GROUP_FLAG
 _FLAGS_AT: Final = _ADD.size - 5
 _FENCE_FLAG = 1
 _STRIPES_FLAG = 2
@@ -143,6 +140,8 @@ class AddRequest:
     digest: int
     state: bool = False
     count: int = 1
+    record_header: bytes = field(default=b"", init=False, repr=False, compare=False)
+    """The header of its record, once it is encoded. All its bookies get the same bytes."""
 
     @classmethod
     def make(
@@ -338,15 +337,15 @@ def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
             request.ledger_id,
             request.entry_id,
             request.last_add_confirmed,
-            _flags(request),
+            add_flags(request),
             request.digest,
         ),
         request.body,
     )
 
 
-def _flags(add: AddRequest) -> int:
-    return add.recovery * _RECOVERY_FLAG | add.state * _STATE_FLAG | (add.count > 1) * _GROUP_FLAG
+def add_flags(add: AddRequest) -> int:
+    return add.recovery * RECOVERY_FLAG | add.state * STATE_FLAG | (add.count > 1) * _GROUP_FLAG
 
 
 def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
@@ -355,10 +354,10 @@ def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
     Bookies of release 0.1.0 reject adds that have this flag.
     """
     header, *body = parts
-    if header[0] != Kind.ADD or not header[_FLAGS_AT] & _STATE_FLAG:
+    if header[0] != Kind.ADD or not header[_FLAGS_AT] & STATE_FLAG:
         return parts
     plain = bytearray(header)
-    plain[_FLAGS_AT] &= ~_STATE_FLAG
+    plain[_FLAGS_AT] &= ~STATE_FLAG
     return bytes(plain), *body
 
 
@@ -369,47 +368,10 @@ def decode_add(frame: memoryview) -> AddRequest:
             f"invalid ADD frame: expected at least {_ADD.size} bytes, got {len(frame)}"
         )
     _, _, ledger_id, entry_id, confirmed, flags, digest = _ADD.unpack_from(frame)
-    return _checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[_ADD.size :])
+    return checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[_ADD.size :])
 
 
-def encode_add_batch(first_request_id: int, requests: Sequence[AddRequest]) -> list[Buffer]:
-    """Encode adds as the parts of one frame, without copying the bodies."""
-    pack = _BATCHED_ADD.pack
-    headers = [
-        pack(
-            one.ledger_id,
-            one.entry_id,
-            one.last_add_confirmed,
-            _flags(one),
-            one.digest,
-            len(one.body),
-        )
-        for one in requests
-    ]
-    head = _ADD_BATCH.pack(Kind.ADD_BATCH, first_request_id, len(requests))
-    return [head + b"".join(headers), *[one.body for one in requests]]
-
-
-def decode_add_batch(frame: memoryview) -> list[AddRequest]:
-    """Decode a batch of adds, each as `decode_add` does."""
-    count = _ADD_BATCH.unpack_from(frame)[2] if len(frame) >= _ADD_BATCH.size else 0
-    at = _ADD_BATCH.size + count * _BATCHED_ADD.size
-    if not count or at > len(frame):
-        raise InvalidFrame(
-            f"invalid ADD_BATCH frame: {len(frame)} bytes cannot hold a batch of {count} adds"
-        )
-    requests = [
-        _checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[at : (at := at + length)])
-        for ledger_id, entry_id, confirmed, flags, digest, length in _BATCHED_ADD.iter_unpack(
-            frame[_ADD_BATCH.size : _ADD_BATCH.size + count * _BATCHED_ADD.size]
-        )
-    ]
-    if at != len(frame):
-        raise InvalidFrame(f"invalid ADD_BATCH frame: expected {at} bytes, got {len(frame)}")
-    return requests
-
-
-def _checked_add(
+def checked_add(
     ledger_id: LedgerId,
     entry_id: EntryId,
     confirmed: EntryId,
@@ -417,12 +379,13 @@ def _checked_add(
     digest: int,
     body: memoryview,
 ) -> AddRequest:
+    """Return the add with these received fields, without verifying its digest."""
     if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~_ADD_FLAGS:
         raise InvalidFrame(
             f"invalid ADD frame: a field is out of range (entry id {entry_id}, last add confirmed"
             f" {confirmed}, flags {flags})"
         )
-    recovery, state = flags & _RECOVERY_FLAG != 0, flags & _STATE_FLAG != 0
+    recovery, state = flags & RECOVERY_FLAG != 0, flags & STATE_FLAG != 0
     count = group_count(body) if flags & _GROUP_FLAG else 1
     return AddRequest(ledger_id, entry_id, confirmed, recovery, body, digest, state, count)
 
@@ -436,7 +399,7 @@ def decode_add_reply(frame: memoryview) -> AddReply:
     _, _, status, count = _unpack(_ADD_REPLY, frame)
     if count < 1:
         raise InvalidFrame("invalid ADD_REPLY frame: the count must be at least 1")
-    return AddReply(_status(status), count)
+    return AddReply(status_of(status), count)
 
 
 def encode_read(request_id: int, request: ReadRequest) -> bytes:
@@ -523,7 +486,7 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         at += length
     if at != len(frame):
         raise InvalidFrame("invalid READ_REPLY frame: extra bytes after the last entry")
-    return ReadReply(_status(status), tuple(entries))
+    return ReadReply(status_of(status), tuple(entries))
 
 
 def encode_read_lac(request_id: int, request: ReadLacRequest) -> bytes:
@@ -550,7 +513,7 @@ def decode_read_lac_reply(frame: memoryview) -> ReadLacReply:
         raise InvalidFrame(
             f"invalid READ_LAC_REPLY frame: LAC {confirmed} or last entry {last_entry} is below -1"
         )
-    return ReadLacReply(_status(status), EntryId(confirmed), EntryId(last_entry))
+    return ReadLacReply(status_of(status), EntryId(confirmed), EntryId(last_entry))
 
 
 def peek(frame: memoryview) -> tuple[int, int]:
@@ -589,6 +552,6 @@ def _unpack(layout: struct.Struct, frame: memoryview) -> tuple[int, ...]:
     return values
 
 
-def _status(value: int) -> Status:
+def status_of(value: int) -> Status:
     """Convert a status code. A code that this version does not know becomes UNKNOWN (R16)."""
     return _STATUSES.get(value, Status.UNKNOWN)

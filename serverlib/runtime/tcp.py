@@ -106,6 +106,20 @@ class TcpLink(asyncio.Protocol):
         """Send one frame without blocking. The caller must not modify the parts afterwards."""
         if self._closed:
             return
+        self._buffer(parts)
+        if self._parts_bytes >= _FLUSH_BYTES:
+            self._flush()
+        elif not self._flush_due:
+            self._flush_due = True
+            self._loop.call_soon(self._flush_tick)
+
+    def send_now(self, *parts: Buffer) -> None:
+        """Write a frame, after the buffered ones, in this iteration of the event loop."""
+        if self._transport is not None and not self._transport.is_closing():
+            self._buffer(parts)
+            self._flush()
+
+    def _buffer(self, parts: tuple[Buffer, ...]) -> None:
         length = sum(map(len, parts))
         if length > self._max_frame_bytes:
             raise ValueError(
@@ -114,17 +128,6 @@ class TcpLink(asyncio.Protocol):
         self._parts.append(length.to_bytes(_LENGTH_BYTES, "big"))
         self._parts += parts
         self._parts_bytes += _LENGTH_BYTES + length
-        if self._parts_bytes >= _FLUSH_BYTES:
-            self._flush()
-        elif not self._flush_due:
-            self._flush_due = True
-            self._loop.call_soon(self._flush_tick)
-
-    def send_now(self, frame: bytes) -> None:
-        """Write a small frame, after the buffered ones, in this iteration of the event loop."""
-        if self._transport is not None and not self._transport.is_closing():
-            self._flush()
-            self._transport.write(len(frame).to_bytes(_LENGTH_BYTES, "big") + frame)
 
     async def drain(self) -> None:
         """Write out the buffered frames, then wait until the transport's buffer has room or the

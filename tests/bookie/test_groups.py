@@ -13,8 +13,9 @@ from bookie.compaction import Compactor
 from bookie.index import IndexBatch
 from bookie.ledger_state import NodeState
 from bookie.log_files import file_name
-from bookie.record import RECORD_HEADER_BYTES, RecordKind, encode_record_header
+from bookie.record import RECORD_HEADER_BYTES, RecordKind
 from ledger import wire
+from ledger.record_header import encode_record_header
 from ledger.wire import AddRequest, Status
 from tests.bookie.harness import LEDGER, LIMITS, Harness, harness, request
 

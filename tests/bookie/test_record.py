@@ -20,13 +20,13 @@ from bookie.record import (
     encode_commit_header,
     encode_file_header,
     encode_files,
-    encode_record_header,
     parse_commit_header,
     parse_file_header,
     parse_files,
     parse_record_header,
 )
 from bookie.scan import FoundCommit, scan_file
+from ledger.record_header import encode_record_header
 from ledger.wire import entry_digest
 from magnetar.errors import InvalidFrame
 from magnetar.ids import EntryId, LedgerId

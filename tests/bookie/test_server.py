@@ -10,6 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bookie.server import BookieServer, ServerLimits
+from ledger.add_frames import encode_add_batch
 from ledger.handshake import NONCE_BYTES, ClientHandshake
 from ledger.wire import (
     AddReply,
@@ -20,7 +21,6 @@ from ledger.wire import (
     ReadRequest,
     Status,
     encode_add,
-    encode_add_batch,
     encode_read,
     encode_read_lac,
     peek,
@@ -28,6 +28,7 @@ from ledger.wire import (
 from magnetar.errors import Unauthorized
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import SystemClock
+from magnetar.runtime.network import Buffer
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LEDGER, harness, request
 from tests.bookie.served import BOOKIE, KEY, KEYS, Client, connect, serving
@@ -207,8 +208,8 @@ class DeadLink:
     def send(self, *parts: bytes | bytearray | memoryview) -> None:
         self.sent.append(b"".join(parts))
 
-    def send_now(self, frame: bytes) -> None:
-        self.send(frame)
+    def send_now(self, *parts: Buffer) -> None:
+        self.send(*parts)
 
     async def drain(self) -> None:
         return

@@ -7,6 +7,7 @@ import random
 from collections.abc import Callable
 
 from ledger import handshake
+from ledger.add_frames import decode_add_batch, decode_add_records, encode_add_records_reply
 from ledger.framed_client import BookieClientLimits, FramedBookieClient
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake
 from ledger.wire import (
@@ -15,7 +16,6 @@ from ledger.wire import (
     ReadLacRequest,
     ReadRequest,
     Status,
-    decode_add_batch,
     decode_message,
     encode_add_reply,
     encode_read_lac_reply,
@@ -72,7 +72,11 @@ class ScriptedBookie:
         if self.mute:
             return
         self.kinds.append(kind)
-        if kind == Kind.ADD_BATCH:
+        if kind == Kind.ADD_RECORDS:
+            assert link.handshake.features & handshake.RECORD_ADDS
+            statuses = map(self.storage.add, decode_add_records(memoryview(frame)))
+            link.deliver(encode_add_records_reply(first_id, bytes(statuses)))
+        elif kind == Kind.ADD_BATCH:
             assert link.handshake.features & handshake.ADD_BATCHES
             for request_id, add in enumerate(decode_add_batch(memoryview(frame)), first_id):
                 self._respond(request_id, add, link)
@@ -115,8 +119,8 @@ class Link:
         if not (self.closed or self.forgotten):
             asyncio.get_running_loop().call_soon(self._bookie.serve, frame, self)
 
-    def send_now(self, frame: bytes) -> None:
-        self.send(frame)
+    def send_now(self, *parts: Buffer) -> None:
+        self.send(*parts)
 
     async def drain(self) -> None: ...
 

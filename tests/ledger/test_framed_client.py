@@ -9,10 +9,13 @@ from functools import partial
 import pytest
 
 from ledger import handshake
+from ledger.add_frames import encode_add_records_reply
+from ledger.bookie_link import REQUEST_BYTES
 from ledger.framed_client import BookieClientLimits
 from ledger.handshake import HandshakeState
 from ledger.wire import (
     AddRequest,
+    Kind,
     ReadLacReply,
     ReadLacRequest,
     ReadReply,
@@ -21,10 +24,11 @@ from ledger.wire import (
     StoredEntry,
     encode_add_reply,
 )
-from magnetar.ids import BookieId, EntryId
+from magnetar.ids import BookieId, EntryId, LedgerId
 from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
 from tests.support.waiting import eventually
 
+OF_0_5_0 = handshake.FEATURES & ~handshake.RECORD_ADDS
 FAST = BookieClientLimits(
     add_timeout_s=0.03,
     read_timeout_s=0.03,
@@ -52,7 +56,8 @@ async def test_adds_and_reads_pass_over_one_link() -> None:
     await calls.close()
 
 
-async def test_one_reply_covers_a_range_of_adds_in_order() -> None:
+async def test_one_reply_of_an_older_bookie_covers_a_range_of_adds(monkeypatch) -> None:
+    monkeypatch.setattr(handshake, "FEATURES", OF_0_5_0)
     bookie = ScriptedBookie()
     bookie.coalesce = True
     calls = client(bookie)
@@ -219,10 +224,9 @@ async def test_a_closed_client_knows_nothing() -> None:
 
 async def test_back_pressure_refuses_instead_of_growing() -> None:
     bookie = ScriptedBookie()
-    calls = client(bookie, BookieClientLimits(max_early_bytes=10))
-    statuses = await asyncio.gather(
-        calls.add(K1, add(0, b"0123456789")), calls.add(K1, add(1, b"0123456789"))
-    )
+    calls = client(bookie, BookieClientLimits(max_early_bytes=REQUEST_BYTES))
+    body = bytes(REQUEST_BYTES)
+    statuses = await asyncio.gather(calls.add(K1, add(0, body)), calls.add(K1, add(1, body)))
     assert [*statuses] == [Status.OK, Status.OVERLOADED]
     await calls.close()
 
@@ -278,9 +282,10 @@ def numbered_add(number: int, size: int = 1) -> AddRequest:
 @pytest.mark.parametrize(
     ("features", "size", "frames"),
     [
-        (handshake.FEATURES, 1_000, 2),
-        (handshake.FEATURES, 100_000, 67),
-        (handshake.STATE_ADDS, 1, 100),
+        (handshake.FEATURES, 1_000, [Kind.ADD_RECORDS]),
+        (handshake.FEATURES, 100_000, [Kind.ADD_RECORDS] * 50),
+        (OF_0_5_0, 1_000, [Kind.ADD_BATCH]),
+        (handshake.STATE_ADDS, 1, [Kind.ADD] * 100),
     ],
 )
 async def test_the_adds_of_one_turn_share_frames_if_the_bookie_supports_that(
@@ -294,7 +299,7 @@ async def test_the_adds_of_one_turn_share_frames_if_the_bookie_supports_that(
 
     assert await asyncio.gather(*(calls.add(K1, one) for one in adds)) == [Status.OK] * 100
 
-    assert len(bookie.kinds) == frames
+    assert bookie.kinds == frames
     stored = await calls.read(K1, ReadRequest(LEDGER, EntryId(0), 100, 1 << 30))
     assert [entry.body for entry in stored.entries] == [one.body for one in adds]
     await calls.close()
@@ -326,3 +331,36 @@ async def test_batched_adds_fail_once_if_the_link_closes_before_they_are_sent():
     for _ in range(10):
         await asyncio.sleep(0)
     assert statuses == [Status.UNKNOWN] * 3
+
+
+async def test_each_add_of_a_request_has_its_own_outcome():
+    bookie, statuses, errors = ScriptedBookie(), [], []
+    asyncio.get_running_loop().set_exception_handler(lambda _, one: errors.append(one["exception"]))
+    calls = client(bookie)
+    await calls.read_lac(K1, ReadLacRequest(LEDGER, fence=True))
+    others = [AddRequest.make(LedgerId(number), EntryId(0), EntryId(-1), b"x") for number in (8, 9)]
+
+    calls.add_nowait(K1, others[0], lambda _status: 1 / 0)
+    calls.add_nowait(K1, add(0), statuses.append)
+    calls.add_nowait(K1, others[1], statuses.append)
+
+    await eventually(lambda: len(statuses) == 2)
+    assert statuses == [Status.FENCED, Status.OK]
+    assert bookie.kinds == [Kind.READ_LAC, Kind.ADD_RECORDS]
+    assert [type(error) for error in errors] == [ZeroDivisionError]
+    await calls.close()
+
+
+async def test_a_reply_with_too_few_statuses_confirms_no_add():
+    bookie = ScriptedBookie()
+    calls = client(bookie)
+    await calls.read_lac(K1, ReadLacRequest(LEDGER))
+    bookie.mute = True
+    outcomes = asyncio.gather(calls.add(K1, add(0)), calls.add(K1, add(1)))
+    for _ in range(5):
+        await asyncio.sleep(0)
+
+    bookie.links[0].deliver(encode_add_records_reply(2, bytes([Status.OK])))
+
+    assert await outcomes == [Status.UNKNOWN] * 2
+    await calls.close()

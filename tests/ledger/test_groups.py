@@ -179,7 +179,7 @@ async def test_a_callback_that_fences_the_log_fails_the_later_entries_in_order(m
 @pytest.mark.parametrize("is_older", [False, True])
 async def test_an_older_bookie_gets_single_entries(monkeypatch, is_older) -> None:
     if is_older:
-        monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~handshake.GROUP_ADDS)
+        monkeypatch.setattr(handshake, "FEATURES", handshake.STATE_ADDS | handshake.ADD_BATCHES)
     bookie = ScriptedBookie()
     calls, seen, store = client(bookie), [], bookie.storage.add
     bookie.storage.add = lambda add: seen.append(add.count) or store(add)
@@ -192,7 +192,7 @@ async def test_an_older_bookie_gets_single_entries(monkeypatch, is_older) -> Non
     refused = await calls.add(K1, AddRequest.of_entries(LEDGER, 6, -1, BODIES[:3]))
     await calls.close()
 
-    assert seen == ([1] * 9 if is_older else [1, 1, 1, 3, 3])
+    assert seen == ([1] * 9 if is_older else [3, 3, 3])
     assert refused is Status.READ_ONLY
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ledger import wire
+from ledger import add_frames, wire
 from ledger.wire import (
     AddReply,
     AddRequest,
@@ -180,20 +180,20 @@ def test_a_read_reply_out_of_order_is_refused() -> None:
 def batch_frame() -> tuple[list[AddRequest], bytes]:
     state = AddRequest.make(LedgerId(8), EntryId(0), EntryId(-1), b"state", state=True)
     adds = [add(), add(b"", recovery=True), state]
-    return adds, b"".join(wire.encode_add_batch(9, adds))
+    return adds, b"".join(add_frames.encode_add_batch(9, adds))
 
 
 def test_the_golden_frame_of_a_batch_of_adds_never_changes() -> None:
     adds, frame = batch_frame()
 
     assert frame.hex() == GOLDEN.with_name("bookie_add_batch.txt").read_text().strip()
-    assert wire.decode_add_batch(memoryview(frame)) == adds
+    assert add_frames.decode_add_batch(memoryview(frame)) == adds
 
 
 def test_a_batch_of_adds_with_missing_or_extra_bytes_is_rejected() -> None:
     _, frame = batch_frame()
-    empty = b"".join(wire.encode_add_batch(9, []))
+    empty = b"".join(add_frames.encode_add_batch(9, []))
 
     for wrong in (*(frame[:end] for end in range(len(frame))), frame + b"x", empty):
         with pytest.raises(InvalidFrame):
-            wire.decode_add_batch(memoryview(wrong))
+            add_frames.decode_add_batch(memoryview(wrong))

@@ -37,8 +37,8 @@ class MemoryLink:
         if not self.is_closed and not self._network.is_silent:
             self.on_frame(memoryview(frame))
 
-    def send_now(self, frame: bytes) -> None:
-        self.send(frame)
+    def send_now(self, *parts: Buffer) -> None:
+        self.send(*parts)
 
     async def drain(self) -> None:
         return

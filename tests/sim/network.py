@@ -104,8 +104,8 @@ class Side:
         if self.open and self.host.alive:
             self._fabric.send(self.out, message)
 
-    def send_now(self, frame: bytes) -> None:
-        self.send(frame)
+    def send_now(self, *parts: Buffer) -> None:
+        self.send(*parts)
 
     async def drain(self) -> None:
         return None

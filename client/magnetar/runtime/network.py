@@ -87,8 +87,8 @@ class FrameLink(Protocol):
     def send(self, *parts: Buffer) -> None:
         """Send the concatenation of `parts` as one frame, without blocking."""
 
-    def send_now(self, frame: bytes) -> None:
-        """Send a small frame like `send`, but do not wait for more frames to combine it with."""
+    def send_now(self, *parts: Buffer) -> None:
+        """Send a frame like `send`, but do not wait for more frames to combine it with."""
 
     async def drain(self) -> None:
         """Wait until the send buffer has room for more frames, or the link is closed."""

@@ -1,0 +1,31 @@
+"""Runs many callbacks in the next turn of the event loop, for the cost of scheduling one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+
+
+class NextTurn:
+    """Like `loop.call_soon`, without a handle for each callback. One process owns it."""
+
+    __slots__ = ("_due",)
+
+    def __init__(self) -> None:
+        self._due: list[Callable[[], None]] = []
+
+    def call(self, callback: Callable[[], None]) -> None:
+        """Call `callback` after those that were added before it."""
+        if not self._due:
+            asyncio.get_running_loop().call_soon(self._run)
+        self._due.append(callback)
+
+    def _run(self) -> None:
+        due = self._due
+        self._due = []
+        for callback in due:
+            try:
+                callback()
+            except Exception as error:
+                context = {"message": f"exception in callback {callback!r}", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
