@@ -11,10 +11,12 @@ Formats and files:
 
 Adds and reads:
 
-- ``storage``: the rules for adds, reads and fences
+- ``storage``: connects the parts, and has the rules for reads and fences
+- ``adds``: accepts or refuses the adds of a request
 - ``ledger_table``: the ledgers in memory
 - ``log``: appends records, and syncs many of them at once (group commit)
 - ``log_record``: a record in memory, and its stages
+- ``record_batch``: the accepted records of a request, as they arrived
 - ``pending``: the records that are not durable yet
 - ``states``: records that a ledger is fenced or deleted, or that data was lost
 - ``space``: refuses adds when the disk is nearly full

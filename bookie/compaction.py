@@ -208,6 +208,7 @@ class Compactor:
             return await self._round()
 
     async def _round(self) -> CompactionResult:
+        await self._storage.indexer.write_waiting()  # deletions count only once they are indexed
         await self._delete_unlisted()
         if self._storage.space.is_short:
             await self._roll_if_mostly_dead()

@@ -14,6 +14,7 @@ from bookie.log_files import DamagedRecord, LogFiles
 from bookie.log_record import PENDING, LogRecord, require_entry
 from bookie.memory import ReadMemory
 from bookie.record import Location
+from bookie.record_batch import copy_record
 from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry, StripeFilter
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId
@@ -141,8 +142,8 @@ class EntryReader:
                 )
                 if not room.is_left or entry_ids[len(entries)] not in recent:
                     return  # the index has returned all that fits
-            elif record.stage != PENDING:
-                room.take(record.entries(entry_id), entries)
+            elif record[0].stage != PENDING:
+                room.take(copy_record(record).entries(entry_id), entries)
                 self._counters.cache_hits += len(entries) - count
             if len(entries) == count:
                 return

@@ -118,7 +118,8 @@ class GarbageCollector:
         async with self._lock:
             if full_scan:
                 ledgers = await self._storage.ledger_ids()
-            else:  # a ledger whose entries are not indexed yet is too new to be garbage
+            else:
+                await self._storage.indexer.write_waiting()
                 ledgers = await self._storage.files.usage.ledgers()
             deleted, complete = await self._delete_absent(await self._by_list(ledgers, full_scan))
             if full_scan:

@@ -20,8 +20,8 @@ from magnetar.ids import EntryId, LedgerId
 class IndexBatch:
     """Changes to the index that are applied together, in the order of this class's fields."""
 
-    locations: list[tuple[LedgerId, int, Location]] = field(default_factory=list)
-    """The record of each entry id. All entries of a group have the same."""
+    locations: list[tuple[LedgerId, int, tuple[FileId, int, int]]] = field(default_factory=list)
+    """The `Location` of each entry id, which may be a plain tuple. A group's entries share it."""
     states: dict[LedgerId, bytes] = field(default_factory=dict)
     forgotten: list[LedgerId] = field(default_factory=list)
     """Deleted ledgers whose entries are removed from the index. Their tombstones are kept."""

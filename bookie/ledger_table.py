@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
 from bookie.index import Index
 from bookie.ledger_state import LedgerState, NodeState
 from bookie.log_files import LogFiles
-from bookie.log_record import LogRecord, require_entry
+from bookie.log_record import require_entry
 from bookie.record import Location, RecordHeader
+from bookie.record_batch import BatchedRecord
 from magnetar.errors import CorruptRecord
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 
@@ -22,14 +23,13 @@ _LOADS_AT_ONCE: Final = 4
 class Ledger:
     """The in-memory state of one ledger.
 
-    `recent` holds all entries that are not indexed yet, and also caches some indexed entries.
+    `recent` holds all entries that are not indexed yet (R24), and caches some indexed entries.
     """
 
     __slots__ = (
         "deleted",
         "fenced",
         "highest",
-        "in_flight",
         "known",
         "last_add_confirmed",
         "last_entry",
@@ -53,21 +53,12 @@ class Ledger:
         self.deleted = self.state.deleted
         self.known = state is not None
         """Whether the bookie has ever stored an entry or a state record for this ledger."""
-        self.recent: dict[int, LogRecord] = {}
+        self.recent: dict[int, BatchedRecord] = {}
         self.highest = NO_ENTRY_ID
         """The highest entry id ever accepted. An add with a higher id cannot be a duplicate."""
         self.last_entry = NO_ENTRY_ID
         """The highest durable entry id."""
         self.last_add_confirmed = NO_ENTRY_ID
-        self.in_flight = 0
-        """The number of records that were appended to the log but are not committed yet."""
-
-    def forget(self, record: LogRecord) -> None:
-        """Remove a record's entries from `recent`, except those that another has replaced."""
-        recent = self.recent
-        for entry_id in record.entry_ids:
-            if recent.get(entry_id) is record:
-                del recent[entry_id]
 
 
 class LedgerTable:
@@ -78,6 +69,8 @@ class LedgerTable:
         self._files = files
         self._max_ledgers = max_ledgers
         self._ledgers: dict[LedgerId, Ledger] = {}
+        self.loaded: Callable[[LedgerId], Ledger | None] = self._ledgers.get
+        """Returns the ledger if it is in memory, otherwise None."""
         self._pins: dict[LedgerId, int] = {}
         self._fences_waiting: list[LedgerId] = []
         """The ledgers that a fence request is loading."""
@@ -115,10 +108,6 @@ class LedgerTable:
             if fence:
                 self._fences_waiting.remove(ledger_id)
         return self._ledgers.get(ledger_id) or self._load(ledger_id, headers)
-
-    def loaded(self, ledger_id: LedgerId) -> Ledger | None:
-        """Return the ledger if it is in memory, otherwise None."""
-        return self._ledgers.get(ledger_id)
 
     def in_limbo(self, ledger: Ledger) -> bool:
         """Return whether this bookie may have lost entries of the ledger."""
@@ -198,7 +187,7 @@ class LedgerTable:
             if not ledger.recent and ledger.ledger_id not in self._pins
         ]
         for ledger in idle[:wanted]:
-            if ledger.in_flight == 0 and ledger.fenced == (
+            if ledger.fenced == (
                 ledger.state.fenced
                 or ledger.deleted
                 or ledger.ledger_id <= self.node_state.fence_ceiling

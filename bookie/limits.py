@@ -15,6 +15,8 @@ TIB: Final = 1 << 40
 
 _MIN_FILES_PER_DISK: Final = 32
 _MIN_FILE_BYTES: Final = 1 << 20
+_INDEX_PAUSE_S: Final = 0.02
+_REPEATED_INDEX_PAUSES_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +91,11 @@ class BookieLimits:
         256, 1, 100_000, "Maximum records in one write to the index."
     )
     index_pause_s: float = setting(
-        0.02, 0, 10, "How long synced records are batched before they are written to the index."
+        _INDEX_PAUSE_S,
+        0,
+        10,
+        "How long synced records are batched before they are written to the index. Unless it is"
+        " set, the pause is repeated while records keep arriving, for up to half a second.",
     )
     idle_mark_s: float = setting(
         0.1,
@@ -134,6 +140,13 @@ class BookieLimits:
 
     explicit_keys: frozenset[str] = frozenset()
     """The keys that an operator has given. The memory budget does not lower those limits."""
+
+    @property
+    def max_index_delay_s(self) -> float:
+        """How long a synced record may wait for others, with which it is indexed (R24)."""
+        if self.index_pause_s != _INDEX_PAUSE_S or "index_pause_s" in self.explicit_keys:
+            return self.index_pause_s
+        return _REPEATED_INDEX_PAUSES_S
 
     def reserve_at(self, total_bytes: int) -> int:
         """Return the free disk space, in bytes, below which even recovery adds are refused."""

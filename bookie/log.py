@@ -21,11 +21,11 @@ import random
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from bookie.limits import BookieLimits
 from bookie.log_files import LogFiles
-from bookie.log_record import LogRecord
+from bookie.log_record import LogItem, LogRecord
 from bookie.record import (
     COMMIT_HEADER_BYTES,
     FILE_HEADER_BYTES,
@@ -39,6 +39,7 @@ from bookie.record import (
     encode_file_header,
     encode_files,
 )
+from bookie.record_batch import RecordBatch
 from ledger.record_header import encode_record_header
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import AppendFile, DiskFull
@@ -49,10 +50,10 @@ from serverlib.histogram import SECONDS, Histogram
 class LogOwner(Protocol):
     """Receives the outcome of each record that is appended to the log."""
 
-    def committed(self, records: list[LogRecord], position: LogPosition) -> None:
+    def committed(self, items: list[LogItem], position: LogPosition) -> None:
         """Handle records that have become durable. The log is now synced up to `position`."""
 
-    def dropped(self, records: list[LogRecord]) -> None:
+    def dropped(self, items: list[LogItem]) -> None:
         """Handle records that were not stored because the disk was full."""
 
     def log_failed(self, error: BaseException) -> None:
@@ -60,15 +61,6 @@ class LogOwner(Protocol):
 
         The outcome of pending records is unknown, and the process must exit.
         """
-
-
-class _Commit(NamedTuple):
-    """An encoded commit. `start` and `end` are its offsets in the active file."""
-
-    records: list[LogRecord]
-    parts: list[Buffer]
-    start: int
-    end: int
 
 
 class Log:
@@ -93,19 +85,24 @@ class Log:
         self._sequence = sequence
         self._mark = mark
         self._mark_pinned = True
-        self._waiting: deque[LogRecord] = deque()
+        self._waiting: deque[LogItem] = deque()
         self._loop = asyncio.get_running_loop()
         self._busy = True
         """Whether no commit may be scheduled: one is under way, or the log is not running."""
         self._stopping = False
         self._ended = asyncio.Event()
         self._ended.set()
+        self._is_running = False
         self._rolling: asyncio.Task[None] | None = None
         self._idle_timer: asyncio.TimerHandle | None = None
         self._began_s = self._committed_s = 0.0
         self._file: AppendFile | None = None
         self._file_id = FileId(0)
         self._nonce = 0
+        self._start = self._end = 0
+        """The offsets of the commit that was encoded last."""
+        self._items: list[LogItem] = []
+        """Its records."""
         self._marked = True
         self._roll_wanted = False
         self.commits = 0
@@ -132,7 +129,7 @@ class Log:
         Raises DiskFull or DiskFailure.
         """
         await self._roll()
-        rest = list(carried)
+        rest: list[LogItem] = [*carried]
         while True:
             batch, rest = self._cut(rest)
             await self._write(batch)
@@ -147,10 +144,11 @@ class Log:
         self._mark_pinned = False
         await self._write([])
         self._ended.clear()
+        self._is_running = True
         self._continue()
 
-    def append(self, record: LogRecord) -> None:
-        """Queue a record for the next commit, whose outcome is reported to the `LogOwner`."""
+    def append(self, record: LogItem) -> None:
+        """Queue a record or batch for the next commit. The `LogOwner` gets its outcome."""
         self._waiting.append(record)
         if not self._busy:
             self._continue()
@@ -169,6 +167,7 @@ class Log:
     def kill(self) -> None:
         """Stop as in a crash, without further writes or callbacks."""
         self._busy = True
+        self._is_running = False
         self._ended.set()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
@@ -179,7 +178,7 @@ class Log:
 
     def _step(self, step: Callable[..., None], *arguments: object) -> None:
         """Run a step, unless the log has ended. Every callback of the log starts here."""
-        if self._ended.is_set():
+        if not self._is_running:
             return
         try:
             step(*arguments)
@@ -202,8 +201,7 @@ class Log:
         assert self._file is not None
         self._began_s = self._clock.monotonic_s()
         if not self._waiting:
-            last = self._encode([])
-            self._file.start_append(last.parts, partial(self._step, self._finish, last))
+            self._file.start_append(self._encode([]), partial(self._step, self._finish))
         elif self._roll_wanted or self._file.size_bytes >= self._limits.file_bytes:
             self._roll_wanted = False
             self._rolling = self._loop.create_task(self._roll(), name="bookie log roll")
@@ -220,27 +218,26 @@ class Log:
             rolling.result()
         self._commit(self._take())
 
-    def _commit(self, batch: list[LogRecord]) -> None:
+    def _commit(self, batch: list[LogItem]) -> None:
         assert self._file is not None
-        commit = self._encode(batch)
-        self._file.start_append(commit.parts, partial(self._step, self._synced, batch, commit))
+        self._file.start_append(self._encode(batch), partial(self._step, self._synced, batch))
 
-    def _synced(self, batch: list[LogRecord], commit: _Commit, error: BaseException | None) -> None:
+    def _synced(self, batch: list[LogItem], error: BaseException | None) -> None:
         if isinstance(error, DiskFull):
             self._commit_what_fits(batch)
             return
         if error is not None:
             raise error
-        self._advance(commit)
+        items = self._advance()
         if batch:
             self._marked = False
             self.commits += 1
             self._committed_s = self._clock.monotonic_s()
             self.commit_seconds.observe(self._committed_s - self._began_s)
-        self._owner.committed(commit.records, self._mark)
+        self._owner.committed(items, self._mark)
         self._continue()
 
-    def _commit_what_fits(self, batch: list[LogRecord]) -> None:
+    def _commit_what_fits(self, batch: list[LogItem]) -> None:
         """Handle a full disk: discard the records with producers' messages, and write the rest.
 
         The remaining records are small, and they include ledger deletions, which free space.
@@ -254,10 +251,10 @@ class Log:
             self._owner.dropped(batch)
         self._continue()
 
-    def _finish(self, last: _Commit, error: BaseException | None) -> None:
+    def _finish(self, error: BaseException | None) -> None:
         """End the log after its last, empty commit. Without space for it, no record is lost."""
         if error is None:
-            self._advance(last)
+            self._advance()
         elif not isinstance(error, DiskFull):
             raise error
         self.kill()
@@ -284,20 +281,25 @@ class Log:
         self._busy = True
         self._commit([])
 
-    def _take(self) -> list[LogRecord]:
-        batch: list[LogRecord] = []
-        size, waiting = 0, self._waiting
-        max_bytes, max_records = self._limits.max_commit_bytes, self._limits.max_commit_records
-        while waiting and size < max_bytes and len(batch) < max_records:
-            record = waiting.popleft()
-            batch.append(record)
-            size += len(record.body)
+    def _take(self) -> list[LogItem]:
+        waiting = self._waiting
+        batch = [waiting.popleft()]
+        size_bytes, count = batch[0].size_bytes, batch[0].record_count
+        while waiting:
+            size_bytes += waiting[0].size_bytes
+            count += waiting[0].record_count
+            if (
+                size_bytes > self._limits.max_commit_bytes
+                or count > self._limits.max_commit_records
+            ):
+                break
+            batch.append(waiting.popleft())
         return batch
 
-    def _cut(self, records: list[LogRecord]) -> tuple[list[LogRecord], list[LogRecord]]:
+    def _cut(self, records: list[LogItem]) -> tuple[list[LogItem], list[LogItem]]:
         size = 0
         for count, record in enumerate(records):
-            size += len(record.body)
+            size += record.size_bytes
             if size >= self._limits.max_commit_bytes:
                 return records[: count + 1], records[count + 1 :]
         return records, []
@@ -307,53 +309,51 @@ class Log:
         self._file, self._file_id = file, file_id
         self._nonce = self._random.getrandbits(64)
 
-    async def _write(self, batch: list[LogRecord]) -> None:
+    async def _write(self, batch: list[LogItem]) -> None:
         """Write one commit at startup, without reporting it to the owner."""
         assert self._file is not None
-        commit = self._encode(batch)
-        await self._file.append_and_sync(commit.parts)
-        self._advance(commit)
+        await self._file.append_and_sync(self._encode(batch))
+        self._advance()
 
-    def _encode(self, batch: list[LogRecord]) -> _Commit:
+    def _encode(self, batch: list[LogItem]) -> list[Buffer]:
         """Encode the commit that comes next in the active file, and assign its records' offsets."""
         assert self._file is not None
         parts: list[Buffer] = []
         start = self._file.size_bytes
-        records = batch
+        items = batch
         if start == 0:
             parts.append(encode_file_header(FileHeader(self._file_id, self._nonce)))
             start = FILE_HEADER_BYTES
             # A new file starts with the list of all files, including itself.
-            records = [files_record(self._files), *batch]
-        for record in batch:
-            if record.kind == RecordKind.FILES:
+            items = [files_record(self._files), *batch]
+        count = 0
+        for item in items:
+            count += item.record_count
+            if isinstance(item, LogRecord) and item.kind == RecordKind.FILES:
                 # The list was made when it was appended, and the log may have started a file since.
                 # The next start would delete a file that is not listed.
                 now = files_record(self._files)
-                record.body, record.digest = now.body, now.digest
+                item.body, item.digest = now.body, now.digest
         header_at = len(parts)
         parts.append(b"")
-        offset = start + COMMIT_HEADER_BYTES
-        offset = place_records(records, self._file_id, offset, parts)
+        body = start + COMMIT_HEADER_BYTES
+        end = place_records(items, self._file_id, body, parts)
         parts[header_at] = encode_commit_header(
-            CommitHeader(
-                self._nonce,
-                self._sequence,
-                start,
-                offset - start - COMMIT_HEADER_BYTES,
-                len(records),
-                self._mark,
-            )
+            CommitHeader(self._nonce, self._sequence, start, end - body, count, self._mark)
         )
-        return _Commit(records, parts, start, offset)
+        self._items, self._start, self._end = items, start, end
+        return parts
 
-    def _advance(self, commit: _Commit) -> None:
-        """Move the end of the log past a commit that is synced."""
+    def _advance(self) -> list[LogItem]:
+        """Move the end of the log past the last commit, which is synced. Return its records."""
         self._sequence += 1
-        self.written_bytes += commit.end - commit.start
+        self.written_bytes += self._end - self._start
         if not self._mark_pinned:
-            assert self._mark <= (self._file_id, commit.end), "the durable mark went back"
-            self._mark = LogPosition(self._file_id, commit.end)
+            mark = LogPosition(self._file_id, self._end)
+            assert self._mark <= mark, "the durable mark went back"
+            self._mark = mark
+        items, self._items = self._items, []
+        return items
 
 
 def files_record(files: LogFiles) -> LogRecord:
@@ -362,29 +362,29 @@ def files_record(files: LogFiles) -> LogRecord:
 
 
 def place_records(
-    records: Sequence[LogRecord], file_id: FileId, offset: int, parts: list[Buffer]
+    records: Sequence[LogItem], file_id: FileId, offset: int, parts: list[Buffer]
 ) -> int:
     """Assign consecutive file offsets to the records, and append their encoded bytes to `parts`.
 
     The first record is placed at `offset`. Return the offset after the last record.
     """
-    add = parts.append
     for record in records:
-        body = record.body
-        length = len(body)
-        add(
-            encode_record_header(
-                record.kind,
-                length,
-                record.ledger_id,
-                record.entry_id,
-                record.last_add_confirmed,
-                record.digest,
-                record.count,
-            )
-        )
-        add(body)
         record.file_id = file_id
         record.offset = offset
-        offset += RECORD_HEADER_BYTES + length
+        if isinstance(record, RecordBatch):
+            parts.append(record.data)
+            offset += record.size_bytes
+            continue
+        assert isinstance(record, LogRecord)
+        header = encode_record_header(
+            record.kind,
+            len(record.body),
+            record.ledger_id,
+            record.entry_id,
+            record.last_add_confirmed,
+            record.digest,
+            record.count,
+        )
+        parts += header, record.body
+        offset += RECORD_HEADER_BYTES + len(record.body)
     return offset

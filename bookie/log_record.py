@@ -1,39 +1,50 @@
-"""A record of the bookie's log in memory, and its stages."""
+"""What is appended to the bookie's log, and its stages."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import pairwise
 
-from bookie.record import FileId, RecordHeader, RecordKind
+from bookie.record import RECORD_HEADER_BYTES, FileId, RecordHeader, RecordKind
 from ledger.entry_group import entry_offsets
-from ledger.wire import Status, StoredEntry, entry_digest
+from ledger.wire import OnStatus, StoredEntry, entry_digest
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId, LedgerId
 
 _NO_LEDGER = LedgerId(0)
 
 
-class LogRecord:
-    """A record that is written to the log. Its commit sets `file_id` and `offset`."""
+class LogItem:
+    """One record or a batch of records. Its commit sets `file_id` and `offset`."""
 
-    __slots__ = (
-        "body",
-        "count",
-        "digest",
-        "entry_id",
-        "file_id",
-        "is_message",
-        "kind",
-        "last_add_confirmed",
-        "ledger_id",
-        "offset",
-        "on_done",
-        "stage",
-        "waiters",
-    )
+    __slots__ = ("count", "file_id", "is_message", "offset", "size_bytes", "stage", "waiters")
+    count: int
+    """The number of entries."""
+    record_count: int
+    size_bytes: int
+    """The size with headers when it was created. Only a FILES record changes later."""
+    stage: int
+    is_message: bool
+    """Whether it holds producers' messages.
+
+    On a full disk, these are dropped first. Other bookies may store the messages, or the broker can
+    send them again later.
+    """
+    waiters: list[OnStatus]
+    """The callbacks for the outcome, which can be added while the stage is PENDING.
+
+    They receive OK if it is durable, READ_ONLY if it is certainly not stored, and UNKNOWN if the
+    log failed.
+    """
     file_id: FileId
     offset: int
+
+
+class LogRecord(LogItem):
+    """A record that the bookie has made or read. With several entries, its body is a group."""
+
+    __slots__ = ("body", "digest", "entry_id", "kind", "last_add_confirmed", "ledger_id")
+    record_count = 1
 
     def __init__(
         self,
@@ -52,22 +63,10 @@ class LogRecord:
         self.digest = digest
         self.body = body
         self.count = count
-        """The number of entries. With several, the body is a group."""
+        self.size_bytes = RECORD_HEADER_BYTES + len(body)
         self.stage = PENDING
         self.is_message = False
-        """Whether the record holds producers' messages.
-
-        On a full disk, message records are dropped first. Other bookies may store the messages, or
-        the broker can send them again later.
-        """
-        self.on_done: Callable[[Status], None] | None = None
-        """The callback for the outcome.
-
-        It receives OK if the record is durable, READ_ONLY if it is certainly not stored, and
-        UNKNOWN if the log failed.
-        """
-        self.waiters: list[Callable[[Status], None]] | None = None
-        """Further callbacks that wait for the same record."""
+        self.waiters = []
 
     @classmethod
     def copy_of(cls, header: RecordHeader, body: bytes) -> LogRecord:
@@ -102,22 +101,6 @@ class LogRecord:
         if self.digest != entry_digest(*ids, self.body, self.count):
             raise CorruptRecord(f"the group of entry {self.entry_id} is damaged in memory")
         return entry_offsets(self.body, self.count)
-
-    def settle(self, status: Status) -> None:
-        """Call each waiting callback once with the outcome."""
-        on_done, waiters = self.on_done, self.waiters
-        self.on_done = self.waiters = None
-        if on_done is not None:
-            on_done(status)
-        if waiters is not None:
-            for waiter in waiters:
-                waiter(status)
-
-    def wait(self, waiter: Callable[[Status], None]) -> None:
-        """Add a callback while the record is PENDING."""
-        if self.waiters is None:
-            self.waiters = []
-        self.waiters.append(waiter)
 
     @classmethod
     def control(cls, kind: RecordKind, body: bytes, ledger_id: LedgerId = _NO_LEDGER) -> LogRecord:

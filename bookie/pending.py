@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
+from typing import Final
 
 from bookie.counters import StorageCounters
 from bookie.indexer import Indexer
 from bookie.ledger_table import LedgerTable
 from bookie.log import Log
-from bookie.log_record import DROPPED, LOGGED, PENDING, LogRecord
-from bookie.record import LogPosition, RecordKind
+from bookie.log_record import DROPPED, LOGGED, PENDING, LogItem, LogRecord
+from bookie.record import RECORD_HEADER_BYTES, LogPosition, RecordKind
+from bookie.record_batch import RecordBatch
 from bookie.space import SpaceGuard
-from ledger.entry_group import table_bytes
 from ledger.wire import Status
-from magnetar.ids import EntryId
+
+_OK: Final = Status.OK  # looking up a member of an enum is slow
 
 _log = logging.getLogger(__name__)
 
@@ -33,25 +35,23 @@ class PendingRecords:
     ) -> None:
         self._table, self._indexer, self._space = table, indexer, space
         self._counters, self._on_fatal = counters, on_fatal
-        self._records: dict[LogRecord, None] = {}
+        self._records: dict[LogItem, None] = {}
         self._after_commit: list[Callable[[], None]] | None = None
         self.size_bytes = 0
-        """The number of bytes that are accepted but not durable yet."""
+        """The size of the records' bodies that are accepted but not durable yet."""
+        self.count = 0
+        """The number of records that are not durable yet, and of the batches that they are in."""
         self.log: Log | None = None
         self.accepting = False
         """Whether records are accepted: true after replay, until the bookie stops or fails."""
 
-    @property
-    def count(self) -> int:
-        """The number of records that are not durable yet."""
-        return len(self._records)
-
-    def append(self, record: LogRecord) -> None:
-        """Write the record with the next commit."""
+    def append(self, item: LogItem) -> None:
+        """Write the record or batch with the next commit."""
         assert self.log is not None
-        self._records[record] = None
-        self.size_bytes += _counted_bytes(record)
-        self.log.append(record)
+        self._records[item] = None
+        self.size_bytes += item.size_bytes - item.record_count * RECORD_HEADER_BYTES
+        self.count += item.record_count + 1
+        self.log.append(item)
 
     async def write(self, records: list[LogRecord]) -> bool:
         """Write control records, and return whether all of them became durable."""
@@ -62,7 +62,7 @@ class PendingRecords:
         statuses = [await self.settled(record) for record in records]
         return all(status is Status.OK for status in statuses)
 
-    async def settled(self, record: LogRecord) -> Status:
+    async def settled(self, record: LogItem) -> Status:
         """Wait for the record's outcome.
 
         Return OK if it is durable, READ_ONLY if it was dropped, and UNKNOWN if the log failed.
@@ -77,7 +77,7 @@ class PendingRecords:
             if not future.done():
                 future.set_result(status)
 
-        record.wait(settle)
+        record.waiters.append(settle)
         return await future
 
     def after_outcomes(self, callback: Callable[[], None]) -> None:
@@ -90,75 +90,55 @@ class PendingRecords:
         else:
             self._after_commit.append(callback)
 
-    def committed(self, records: list[LogRecord], position: LogPosition) -> None:
+    def committed(self, items: list[LogItem], position: LogPosition) -> None:
         """Acknowledge the durable records, then queue them for indexing."""
         callbacks = self._after_commit = []
-        try:
-            self._acknowledge(records)
-        finally:
-            self._after_commit = None
+        for item in items:
+            item.stage = LOGGED
+            if isinstance(item, RecordBatch):
+                for _, ledger, _, last, confirmed, _, _ in item.records:
+                    if last > ledger.last_entry:
+                        ledger.last_entry = last
+                    if confirmed > ledger.last_add_confirmed:
+                        ledger.last_add_confirmed = confirmed
+                self._counters.adds += item.count
+                self._counters.added_bytes += item.entry_bytes
+            self._settle(item, _OK)
+        self._after_commit = None
         for callback in callbacks:
             try:
                 callback()
             except Exception:
                 _log.exception("a callback that waited for a commit failed")
-        self._indexer.put(records, position)
+        self._indexer.put(items, position)
 
-    def _acknowledge(self, records: list[LogRecord]) -> None:
-        counters, pending, table = self._counters, self._records, self._table
-        for record in records:
-            record.stage = LOGGED
-            if record in pending:
-                del pending[record]
-                self.size_bytes -= _counted_bytes(record)
-            if record.kind == RecordKind.ADD:
-                ledger = table.get(record.ledger_id)
-                ledger.in_flight -= 1
-                if (last := record.entry_id + record.count - 1) > ledger.last_entry:
-                    ledger.last_entry = EntryId(last)
-                if record.last_add_confirmed > ledger.last_add_confirmed:
-                    ledger.last_add_confirmed = record.last_add_confirmed
-                counters.adds += record.count
-                counters.added_bytes += len(record.body) - table_bytes(record.count)
-            self._notify(record, Status.OK)
-
-    def dropped(self, records: list[LogRecord]) -> None:
+    def dropped(self, items: list[LogItem]) -> None:
         """Discard records that did not fit on the disk, and fail their requests with READ_ONLY."""
-        for record in records:
-            record.stage = DROPPED
-            self._records.pop(record, None)
-            self.size_bytes -= _counted_bytes(record)
-            if record.kind == RecordKind.LEDGER_STATE:
-                self._table.unpin(record.ledger_id)
-                continue
-            ledger = self._table.loaded(record.ledger_id)
-            if ledger is not None and record.kind == RecordKind.ADD:
-                ledger.in_flight -= 1
-                ledger.forget(record)
+        for item in items:
+            item.stage = DROPPED
+            if isinstance(item, RecordBatch):
+                item.forget()
+            elif isinstance(item, LogRecord) and item.kind == RecordKind.LEDGER_STATE:
+                self._table.unpin(item.ledger_id)
+            self._settle(item, Status.READ_ONLY)
         self._space.disk_was_full()
-        for record in records:
-            self._notify(record, Status.READ_ONLY)
 
     def log_failed(self, error: BaseException) -> None:
         """Fail all pending requests with UNKNOWN, and call `on_fatal` to end the process."""
         _log.critical("writing the log failed, so this process must exit: %s", error)
         self.accepting = False
-        pending, self._records = self._records, {}
-        for record in pending:
-            self._notify(record, Status.UNKNOWN)
+        for item in [*self._records]:
+            self._settle(item, Status.UNKNOWN)
         self._on_fatal(error)
 
-    def _notify(self, record: LogRecord, status: Status) -> None:
-        try:
-            record.settle(status)
-        except Exception:
-            _log.exception("a callback that waited for a record failed")
-
-
-def _counted_bytes(record: LogRecord) -> int:
-    """Return the number of bytes that the record adds to `PendingRecords.size_bytes`.
-
-    A FILES record, which lists the log's files, counts as 0. Its body is rebuilt just before the
-    write, so its size may change while it is pending.
-    """
-    return 0 if record.kind == RecordKind.FILES else len(record.body)
+    def _settle(self, item: LogItem, status: Status) -> None:
+        if item in self._records:  # the log adds a record of its own to a new file
+            del self._records[item]
+            self.size_bytes -= item.size_bytes - item.record_count * RECORD_HEADER_BYTES
+            self.count -= item.record_count + 1
+        for waiter in item.waiters:
+            try:
+                waiter(status)
+            except Exception:
+                _log.exception("a callback that waited for a record failed")
+        item.waiters.clear()

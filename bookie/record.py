@@ -130,8 +130,7 @@ class FileHeader:
     nonce: int
 
 
-@dataclass(frozen=True, slots=True)
-class CommitHeader:
+class CommitHeader(NamedTuple):
     """The header of a commit, which is a group of records that are written and synced together."""
 
     nonce: int
@@ -162,18 +161,11 @@ def parse_file_header(data: Buffer) -> FileHeader:
 
 
 def encode_commit_header(header: CommitHeader) -> bytes:
-    return _with_crc(
-        _COMMIT_HEADER.pack(
-            COMMIT_MAGIC,
-            header.nonce,
-            header.sequence,
-            header.offset,
-            header.body_length,
-            header.record_count,
-            header.mark.file_id,
-            header.mark.offset,
-        )
+    nonce, sequence, offset, body_length, record_count, mark = header
+    head = _COMMIT_HEADER.pack(
+        COMMIT_MAGIC, nonce, sequence, offset, body_length, record_count, *mark
     )
+    return _with_crc(head)
 
 
 def parse_commit_header(data: Buffer) -> CommitHeader:

@@ -136,11 +136,12 @@ class RocksIndex:
             self._check_complete()
         changes = WriteBatch(raw_mode=True)
         put = changes.put
+        pack_key, pack_location = _ENTRY_KEY.pack, _LOCATION.pack
         packed, value = None, b""
         for ledger_id, entry_id, location in batch.locations:
             if location is not packed:
-                packed, value = location, _LOCATION.pack(*location)
-            put(_ENTRY_KEY.pack(b"e", ledger_id, entry_id), value)
+                packed, value = location, pack_location(*location)
+            put(pack_key(b"e", ledger_id, entry_id), value)
         for ledger_id, state in batch.states.items():
             put(_LEDGER_KEY.pack(b"s", ledger_id), state)
         for ledger_id in batch.forgotten:

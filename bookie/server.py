@@ -10,19 +10,25 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
+from bookie.adds import OnStatuses
 from bookie.limits import ServerLimits
 from bookie.memory import ReadAccount, ReadMemory
 from bookie.pace import ReadTurns
 from bookie.storage import BookieStorage
-from ledger.add_frames import decode_add_batch, decode_add_records, encode_add_records_reply
+from ledger.add_frames import (
+    BAD_DIGEST_FLAG,
+    AddRecords,
+    decode_add_batch,
+    decode_add_records,
+    encode_add_records_reply,
+)
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake, encode_error
 from ledger.wire import (
-    AddRequest,
     Kind,
     ReadLacReply,
     ReadLacRequest,
@@ -34,6 +40,7 @@ from ledger.wire import (
     encode_add_reply,
     encode_read_lac_reply,
     encode_read_reply,
+    peek,
 )
 from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
@@ -46,8 +53,10 @@ from serverlib.histogram import SECONDS, Histogram
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _SEND_BUFFER_BYTES: Final = 1 << 20
 """What a connection may buffer outside the memory budget."""
-_ADD_KIND: Final = bytes([Kind.ADD])
-_ADD_BATCH_KIND: Final = bytes([Kind.ADD_BATCH])
+_ADD: Final = int(Kind.ADD)
+_ADD_BATCH: Final = int(Kind.ADD_BATCH)
+_ADD_RECORDS: Final = int(Kind.ADD_RECORDS)
+_OK: Final = int(Status.OK)
 
 _log = logging.getLogger(__name__)
 
@@ -143,7 +152,9 @@ class _ServerLink:
         self._ready = False
         self._closed = False
         self._loop = asyncio.get_running_loop()
-        self._add_replies: list[tuple[int, Status]] = []
+        self._add_replies: list[bytes] = []
+        self._older_replies: list[tuple[int, int]] = []
+        """The request id and status of each add in an older broker's frames."""
         max_bytes = server.limits.max_unsent_bytes
         self._reads = _Reads(ReadAccount(self._storage.read_pool, max_bytes))
         self._fencing_reads = _Reads(ReadAccount(self._storage.recovery_pool, max_bytes))
@@ -157,12 +168,13 @@ class _ServerLink:
         try:
             if not self._ready:
                 self._on_handshake_frame(frame)
-            elif frame[:1] == bytes([Kind.ADD_RECORDS]):
-                self._add_records(frame)
-            elif frame[:1] == _ADD_KIND:
-                self._add(frame, [decode_add(frame)])
-            elif frame[:1] == _ADD_BATCH_KIND:
-                self._add(frame, decode_add_batch(frame))
+            elif (kind := frame[0] if frame else None) == _ADD_RECORDS:
+                request_id, records = decode_add_records(frame)
+                self._add(records, partial(self._reply_to_adds, request_id, self._now_s()))
+            elif kind in (_ADD, _ADD_BATCH):
+                adds = [decode_add(frame)] if kind == _ADD else decode_add_batch(frame)
+                reply = partial(self._reply_to_older_adds, peek(frame)[1], self._now_s())
+                self._add(AddRecords.of(adds), reply)
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -186,6 +198,7 @@ class _ServerLink:
         self._closed = True
         self._handshake_timer.cancel()
         self._add_replies.clear()
+        self._older_replies.clear()
         for task in [*self._reads.tasks, *self._fencing_reads.tasks]:
             task.cancel()
         self._link.close()
@@ -211,27 +224,8 @@ class _ServerLink:
     def _on_handshake_timeout(self) -> None:
         self.refuse(Status.UNAUTHORIZED, "the client did not complete the handshake in time")
 
-    def _add(self, frame: memoryview, adds: list[AddRequest]) -> None:
-        store, reply, began_s = self._storage.add, self._reply_to_add, self._now_s()
-        for request_id, add in enumerate(adds, int.from_bytes(frame[1:9], "big")):
-            on_done = partial(reply, request_id, began_s)
-            store(add, _logged(add, on_done) if self._logs_adds else on_done)
-
-    def _add_records(self, frame: memoryview) -> None:
-        request_id = int.from_bytes(frame[1:9], "big")
-        adds = decode_add_records(frame)
-        statuses = bytearray(len(adds))
-        left = len(adds)
-
-        def added(index: int, status: Status) -> None:
-            nonlocal left
-            statuses[index] = status
-            left -= 1
-            if not left and not self._closed:
-                self._link.send_now(encode_add_records_reply(request_id, statuses))
-
-        for index, add in enumerate(adds):
-            self._storage.add(add, partial(added, index))
+    def _add(self, records: AddRecords, on_done: OnStatuses) -> None:
+        self._storage.adds.store(records, _logged(records, on_done) if self._logs_adds else on_done)
 
     def _dispatch(self, frame: memoryview) -> None:
         request_id, message = decode_message(frame)
@@ -302,41 +296,64 @@ class _ServerLink:
             known = reply if isinstance(reply, ReadLacReply) else ReadLacReply(Status.OVERLOADED)
             self._link.send(encode_read_lac_reply(request_id, known))
 
-    def _reply_to_add(self, request_id: int, began_s: float, status: Status) -> None:
-        if status is Status.OK:
-            self._server.add_seconds.observe(self._now_s() - began_s)
+    def _reply_to_adds(self, request_id: int, began_s: float, statuses: bytearray) -> None:
+        if self._prepare_reply(began_s, statuses):
+            self._add_replies.append(encode_add_records_reply(request_id, statuses))
+
+    def _reply_to_older_adds(self, first_id: int, began_s: float, statuses: bytearray) -> None:
+        if self._prepare_reply(began_s, statuses):
+            self._older_replies += enumerate(statuses, first_id)
+
+    def _prepare_reply(self, began_s: float, statuses: bytearray) -> bool:
+        """Count the stored adds, and return whether a reply that is queued now will be sent."""
+        self._server.add_seconds.observe_repeated(self._now_s() - began_s, statuses.count(_OK))
         if self._closed:
-            return
-        if not self._add_replies:
+            return False
+        if not (self._add_replies or self._older_replies):
             self._storage.pending.after_outcomes(self._send_add_replies)
-        self._add_replies.append((request_id, status))
+        return True
 
     def _send_add_replies(self) -> None:
-        """Send the queued add replies, merging consecutive requests that have the same status."""
+        """Send the replies to all requests of a commit with one write."""
         replies, self._add_replies = self._add_replies, []
+        if self._older_replies:
+            replies += _merged_replies(self._older_replies)
+            self._older_replies.clear()
         if self._closed or not replies:
             return
-        first, status = replies[0]
-        count = 0
-        for request_id, next_status in replies:
-            if request_id == first + count and next_status is status:
-                count += 1
-            else:
-                self._link.send(encode_add_reply(first, status, count))
-                first, status, count = request_id, next_status, 1
-        self._link.send_now(encode_add_reply(first, status, count))
+        last = replies.pop()
+        for reply in replies:
+            self._link.send(reply)
+        self._link.send_now(last)
         if self._link.pending_bytes > self._server.limits.max_unsent_replies_bytes:
             self.refuse(Status.OVERLOADED, "the client does not read its replies")
 
 
-def _logged(add: AddRequest, on_done: Callable[[Status], None]) -> Callable[[Status], None]:
-    """Wrap `on_done` to log each entry's outcome with the request id of the producer's batch."""
-    entries = [(one.entry_id, of_entry(one.body)) for one in add.singles()]
+def _merged_replies(replies: list[tuple[int, int]]) -> Iterator[bytes]:
+    """Yield one ADD_REPLY for consecutive request ids that have the same status."""
+    first, status = replies[0]
+    count = 0
+    for request_id, next_status in replies:
+        if request_id == first + count and next_status == status:
+            count += 1
+        else:
+            yield encode_add_reply(first, Status(status), count)
+            first, status, count = request_id, next_status, 1
+    yield encode_add_reply(first, Status(status), count)
 
-    def log_and_reply(status: Status) -> None:
-        for entry_id, request_id in entries:
-            place, extra = f"{add.ledger_id}:{entry_id}", {"request_id": request_id}
-            _log.debug("adding entry %s: %s", place, status.name, extra=extra)
-        on_done(status)
+
+def _logged(records: AddRecords, on_done: OnStatuses) -> OnStatuses:
+    """Wrap `on_done` to log each entry's outcome with the request id of the producer's batch."""
+    entries = [
+        (number, f"{one.ledger_id}:{one.entry_id}", of_entry(one.body))
+        for number, add in enumerate(records.requests())
+        for one in ([add] if records.flags[number] & BAD_DIGEST_FLAG else add.singles())
+    ]
+
+    def log_and_reply(statuses: bytearray) -> None:
+        for number, place, request_id in entries:
+            status = Status(statuses[number])
+            _log.debug("adding entry %s: %s", place, status.name, extra={"request_id": request_id})
+        on_done(statuses)
 
     return log_and_reply

@@ -70,7 +70,7 @@ class SpaceGuard:
         self._no_reserve = False
         self._forced = self.leaving = False
         self._index_fails = False
-        self._left_bytes = 0
+        self.left_bytes = 0
         """The number of bytes that may be accepted before the disk must be checked again."""
         self.write_status = WriteStatus()
         self.rough_free_bytes = 0
@@ -124,8 +124,8 @@ class SpaceGuard:
         consumers' acknowledgements. Both kinds are still accepted on a disk that is too full for
         messages.
         """
-        self._left_bytes -= size_bytes
-        if self._left_bytes < 0:  # the disk may have filled up since the last periodic check
+        self.left_bytes -= size_bytes
+        if self.left_bytes < 0:  # the disk may have filled up since the last periodic check
             self.check()
         if state:
             return not self.write_status.takes_state
@@ -143,7 +143,7 @@ class SpaceGuard:
         self._note_free(max(free, entries))
         full = self._still_full(free)
         self._no_reserve = full or free < recovery
-        self._left_bytes = min(
+        self.left_bytes = min(
             (free - bound for bound in (entries, recovery, state) if free >= bound),
             default=_NO_BOUND,
         )

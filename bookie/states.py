@@ -164,7 +164,7 @@ class StoredStates:
                     self._table.set_node_state(self.node_state.merged(state))
 
             record = LogRecord.control(RecordKind.NODE_STATE, state.encode())
-            record.on_done = written
+            record.waiters.append(written)
             self._pending.append(record)
         return self.node_state.has_groups
 

@@ -12,6 +12,9 @@ R9: Normal adds are refused from the moment a fence request arrives. The fence i
 the response waits for its commit. Commits are ordered, so by then every add that was accepted
 before the fence has its final outcome.
 
+R24: A record is indexed some time after it was acknowledged. Until then it is among the recent
+entries of its ledger, which stays in memory.
+
 R16: NO_ENTRY is returned only if the entry is certainly absent. It is not returned for a damaged
 record, after an unrepaired data loss, or for an entry whose commit is in progress.
 """
@@ -26,6 +29,7 @@ from collections.abc import AsyncIterator, Callable
 from itertools import count
 from typing import Final
 
+from bookie.adds import Adds
 from bookie.counters import StorageCounters
 from bookie.entry_reader import EntryReader, NeedsMemory
 from bookie.index import Index
@@ -35,7 +39,7 @@ from bookie.ledger_table import Ledger, LedgerTable
 from bookie.limits import BookieLimits
 from bookie.log import Log, files_record
 from bookie.log_files import LogFiles, file_name
-from bookie.log_record import PENDING, LogRecord
+from bookie.log_record import PENDING
 from bookie.loss import handle_loss
 from bookie.memory import LEDGER_BYTES, RECORD_BYTES, MemoryShares, ReadMemory, ReadPool
 from bookie.pending import PendingRecords
@@ -43,7 +47,7 @@ from bookie.record import LOG_START, FileId, Location, LogPosition, RecordKind
 from bookie.replay import Replay, ReplayOutcome
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
-from bookie.stored_bodies import StoredBodies
+from ledger.add_frames import AddRecords
 from ledger.wire import (
     AddRequest,
     ReadLacReply,
@@ -51,7 +55,6 @@ from ledger.wire import (
     ReadReply,
     ReadRequest,
     Status,
-    add_singly,
 )
 from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
@@ -59,12 +62,8 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
 from serverlib.in_turns import in_turns
 
-_NEW: Final = Status.NO_ENTRY  # result of `_repeated` for an entry that is not stored here
 _CHECKS_PER_LISTING: Final = 5
 _LOCATE_BATCH_SIZE: Final = 256
-
-_MAX_COUNTED_BYTES: Final = 8 << 20
-"""The most room that an add needs, since an entry may be larger than `max_pending_bytes`."""
 
 _log = logging.getLogger(__name__)
 
@@ -94,13 +93,14 @@ class BookieStorage:
         self._random = random_
         self.limits = self._limits = (limits or BookieLimits()).fitted(disk.total_bytes())
         self.shares = MemoryShares.of(self._limits.memory_budget_bytes)
-        self._max_counted_bytes = min(_MAX_COUNTED_BYTES, self.shares.pending_bytes // 2)
         self.read_pool = ReadPool(self.shares.read_bytes)
         self.recovery_pool = ReadPool(self.shares.reserve_bytes)
         self.files = LogFiles(disk)
         self._table = LedgerTable(index, self.files, self._limits.max_ledgers_in_memory)
         self.space = SpaceGuard(disk, self._limits, on_read_only, lambda: self.pending.size_bytes)
-        self.indexer = Indexer(index, self.files, self._table, self._limits, self.space.index_fails)
+        self.indexer = Indexer(
+            index, self.files, self._table, self._limits, clock, self.space.index_fails
+        )
         self._space_watch: asyncio.Task[None] | None = None
         self.counters = StorageCounters()
         self.pending = PendingRecords(
@@ -108,7 +108,17 @@ class BookieStorage:
         )
         self.states = StoredStates(self._table, index, self.pending, clock, self.counters)
         self.reader = EntryReader(self._table, index, self.files, self._limits, self.counters)
-        self._bodies = StoredBodies(self.files)
+        self.adds = Adds(
+            table=self._table,
+            index=index,
+            files=self.files,
+            pending=self.pending,
+            indexer=self.indexer,
+            space=self.space,
+            states=self.states,
+            limits=self._limits,
+            counters=self.counters,
+        )
         self.outcome = ReplayOutcome()
 
     # starting and stopping
@@ -167,6 +177,7 @@ class BookieStorage:
                 self.index.flush()
             except StorageError as error:
                 _log.warning("%s; the next start will replay the log", error)
+        self.indexer.evict(0)
         self.files.close()
 
     def kill(self) -> None:
@@ -197,107 +208,7 @@ class BookieStorage:
         The callback runs immediately if the add is refused or the entry is already durable.
         Otherwise it runs after the commit.
         """
-        try:
-            status = self._accept(request, on_done)
-        except (CorruptRecord, DiskFailure) as error:
-            _log.error("entry %d of ledger %d: %s", request.entry_id, request.ledger_id, error)
-            status = Status.UNKNOWN
-        if status is not None:
-            if status is not Status.OK:
-                self.counters.adds_refused += request.count
-            on_done(status)
-
-    def _accept(self, request: AddRequest, on_done: Callable[[Status], None]) -> Status | None:
-        """Try to accept an add. Return its status, or None if it is waiting for a commit."""
-        if not self.pending.accepting:
-            return Status.UNKNOWN
-        if not request.verify():
-            return Status.BAD_REQUEST
-        ledger = self._table.get(request.ledger_id)
-        if ledger.fenced:
-            if not request.recovery:
-                return Status.FENCED
-            if ledger.latest_state.deleted:
-                return Status.NO_LEDGER
-        entry_id, count = request.entry_id, request.count
-        if count > 1 and (entry_id <= ledger.highest or not self.states.allows_groups()):
-            add_singly(request, self.add, on_done)  # each is compared with what is stored (R22)
-            return None
-        body = request.body if type(request.body) is bytes else bytes(request.body)
-        if entry_id <= ledger.highest:
-            known = self._repeated(ledger, request, body, on_done)
-            if known is not _NEW:
-                return known
-        size = len(body)
-        if self.space.refuses(size, recovery=request.recovery, state=request.state):
-            return Status.READ_ONLY
-        if self.space.leaving and not ledger.fenced:  # a recovery chose it as a replacement
-            return Status.READ_ONLY
-        if self._is_overloaded(size, uses_reserve=request.recovery or request.state):
-            return Status.OVERLOADED
-        record = LogRecord(
-            RecordKind.ADD,
-            ledger.ledger_id,
-            entry_id,
-            request.last_add_confirmed,
-            request.digest,
-            body,
-            count,
-        )
-        record.is_message = not (request.recovery or request.state)
-        record.on_done = on_done
-        ledger.recent.update(dict.fromkeys(range(entry_id, entry_id + count), record))
-        ledger.known = True
-        if (last := entry_id + count - 1) > ledger.highest:
-            ledger.highest = EntryId(last)
-        ledger.in_flight += 1
-        self.pending.append(record)
-        return None
-
-    def _is_overloaded(self, size_bytes: int, *, uses_reserve: bool) -> bool:
-        """Return whether an add must wait for memory. Messages leave a reserve for other adds."""
-        reserve_bytes = self.shares.reserve_bytes if uses_reserve else 0
-        needed_bytes = 0 if uses_reserve else min(size_bytes, self._max_counted_bytes)
-        return (
-            self.pending.size_bytes + needed_bytes > self._limits.max_pending_bytes + reserve_bytes
-            or self.pending.count >= self.shares.pending_records + reserve_bytes // RECORD_BYTES
-            or self.indexer.waiting_bytes > self._limits.max_unindexed_bytes + reserve_bytes
-        )
-
-    def _repeated(
-        self, ledger: Ledger, request: AddRequest, body: bytes, on_done: Callable[[Status], None]
-    ) -> Status | None:
-        """Handle an add of an entry that may be stored already.
-
-        Return `_NEW` if the entry is absent or damaged, None if it is waiting for its commit, and
-        otherwise the status for the reply.
-        """
-        recent = ledger.recent.get(request.entry_id)
-        if recent is not None:
-            known = self._bodies.get(recent, ledger.ledger_id, request.entry_id)
-        else:
-            found = self.index.locate(ledger.ledger_id, request.entry_id, 1, 0)
-            if not found:
-                return _NEW
-            try:
-                known = self._bodies.get(found[0], ledger.ledger_id, request.entry_id)
-            except CorruptRecord as error:
-                _log.warning("replacing a damaged entry: %s", error)
-                return _NEW
-        if known != body:
-            _log.error(
-                "ledger %d: entry %d exists with different content",
-                ledger.ledger_id,
-                request.entry_id,
-            )
-            return Status.BODY_CONFLICT
-        # A repeated add may have a newer LAC than the stored copy; that is no conflict.
-        if request.last_add_confirmed > ledger.last_add_confirmed:
-            ledger.last_add_confirmed = request.last_add_confirmed
-        if recent is not None and recent.stage == PENDING:
-            recent.wait(on_done)
-            return None
-        return Status.OK
+        self.adds.store(AddRecords.of([request]), lambda statuses: on_done(Status(statuses[0])))
 
     # reads
 
@@ -331,10 +242,10 @@ class BookieStorage:
     ) -> ReadReply | None:
         """Return the reply, or None after a wait that makes another attempt necessary."""
         ledger = self._table.get(request.ledger_id)  # a wait may have evicted it
-        pending = ledger.recent.get(request.first_entry_id)
-        if pending is not None and pending.stage == PENDING:
+        recent = ledger.recent.get(request.first_entry_id)
+        if recent is not None and recent[0].stage == PENDING:
             # The entry's commit is in progress, so it may or may not be stored.
-            await self.pending.settled(pending)
+            await self.pending.settled(recent[0])
             return None
         try:
             return await self.reader.read(ledger, request, memory)
@@ -379,7 +290,7 @@ class BookieStorage:
         """Return how much of the memory budget each use has now."""
         return {
             "adds": self.pending.size_bytes + self.pending.count * RECORD_BYTES,
-            "unindexed": self.indexer.waiting_bytes,
+            "unindexed": self.indexer.waiting_memory_bytes(),
             "reads": self.read_pool.used_bytes + self.recovery_pool.used_bytes,
             "cache": self.indexer.cached_bytes,
             "ledgers": len(self._table) * LEDGER_BYTES,

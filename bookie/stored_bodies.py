@@ -8,11 +8,12 @@ from typing import NamedTuple
 from bookie.log_files import LogFiles
 from bookie.log_record import LogRecord, require_entry
 from bookie.record import Location
+from bookie.record_batch import BatchedRecord, copy_record
 from magnetar.ids import EntryId, LedgerId
 
 
 class _Verified(NamedTuple):
-    source: LogRecord | Location
+    source: BatchedRecord | Location
     record: LogRecord
     offsets: list[int]
 
@@ -27,7 +28,9 @@ class StoredBodies:
         self._files = files
         self._last: _Verified | None = None
 
-    def get(self, source: LogRecord | Location, ledger_id: LedgerId, entry_id: EntryId) -> bytes:
+    def get(
+        self, source: BatchedRecord | Location, ledger_id: LedgerId, entry_id: EntryId
+    ) -> bytes:
         """Return an entry's body from its record in memory or on disk. Raises CorruptRecord."""
         last = self._last
         _, record, offsets = last if last and last.source == source else self._verify(source)
@@ -35,11 +38,11 @@ class StoredBodies:
         index = entry_id - record.entry_id
         return record.body[offsets[index] : offsets[index + 1]]
 
-    def _verify(self, source: LogRecord | Location) -> _Verified:
-        if isinstance(source, LogRecord):
-            record = source
-        else:
+    def _verify(self, source: BatchedRecord | Location) -> _Verified:
+        if isinstance(source, Location):
             record = LogRecord.copy_of(*self._files.read_now(source))
+        else:
+            record = copy_record(source)
         if record.count == 1:
             return _Verified(source, record, [0, len(record.body)])
         self._last = _Verified(source, record, record.group_offsets())

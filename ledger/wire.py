@@ -92,7 +92,7 @@ _READ_REPLY = struct.Struct(">BQBI")
 _STORED = struct.Struct(">qqII")
 _READ_LAC = struct.Struct(">BQQB")
 _READ_LAC_REPLY = struct.Struct(">BQBqq")
-_DIGEST = struct.Struct(">QqqI")
+DIGESTED_FIELDS: Final = struct.Struct(">QqqI")
 
 RECOVERY_FLAG: Final = 1
 STATE_FLAG: Final = 2
@@ -116,7 +116,7 @@ def entry_digest(
     The ids are included so that a body stored under the wrong id fails the check. So is the
     `count` of a group, which therefore cannot pass as one entry.
     """
-    place = _DIGEST.pack(ledger_id, entry_id, last_add_confirmed, len(body))
+    place = DIGESTED_FIELDS.pack(ledger_id, entry_id, last_add_confirmed, len(body))
     return crc32c(body, crc32c(place, count - 1))
 
 

@@ -55,6 +55,10 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += 1
         self.sum += value
 
+    def observe_repeated(self, value: float, count: int) -> None:
+        self.counts[bisect_left(self.bounds, value)] += count
+        self.sum += value * count
+
     def observe_all(self, values: Sequence[float]) -> None:
         counts, bounds = self.counts, self.bounds
         for value in values:

@@ -36,6 +36,7 @@ MAX_FRAME_BYTES: Final = 64 << 20
 _LENGTH_BYTES: Final = 4
 _FLUSH_BYTES: Final = 512 << 10  # above this, write without waiting for the next iteration
 _JOIN_BYTES: Final = 64 << 10  # below this one copy is cheaper than a vector of small parts
+_SMALL_PIECE_BYTES: Final = 4 << 10
 _HIGH_WATER_BYTES: Final = 1 << 20
 _LOW_WATER_BYTES: Final = 256 << 10
 _CLOSE_TIMEOUT_S: Final = 5.0
@@ -79,8 +80,10 @@ class TcpLink(asyncio.Protocol):
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._peer = "unconnected"
-        self._received = bytearray()
-        self._wanted_bytes = _LENGTH_BYTES
+        self._received: list[Buffer] = []
+        """The pieces of an incomplete frame, with its length field."""
+        self._missing_bytes = 0
+        """How many more bytes complete that frame, or else its length field."""
         self._parts: list[Buffer] = []
         self._parts_bytes = 0
         self._flush_due = False
@@ -172,15 +175,19 @@ class TcpLink(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._closed:
             return
-        received = self._received
-        if received:
-            received += data
-            if len(received) >= self._wanted_bytes:
-                # Use a new buffer, because a handler may still hold a view of the old one.
-                self._received = bytearray()
-                self._deliver_frames(memoryview(received))
-        else:
-            self._deliver_frames(memoryview(data))
+        view = memoryview(data)
+        while self._missing_bytes:
+            piece, view = view[: self._missing_bytes], view[self._missing_bytes :]
+            self._keep(piece, self._missing_bytes - len(piece))
+            if self._missing_bytes:
+                return
+            # The frame gets immutable bytes of its own, which its handler can keep without a copy.
+            joined = b"".join(self._received)
+            self._received.clear()
+            self._deliver_frames(memoryview(joined))
+            if self._closed:
+                return
+        self._deliver_frames(view)
 
     def pause_writing(self) -> None:
         self._paused = True
@@ -193,7 +200,7 @@ class TcpLink(asyncio.Protocol):
         self._closed = True
         self._release_drained()
         self._parts.clear()
-        self._received = bytearray()
+        self._received.clear()
         self._on_lost(self)
         on_closed, self.on_closed = self.on_closed, _ignore_close
         self.on_frame = _ignore_frame
@@ -204,7 +211,6 @@ class TcpLink(asyncio.Protocol):
     def _deliver_frames(self, view: memoryview) -> None:
         """Deliver the complete frames in `view`, and buffer the remaining bytes."""
         at, end = 0, len(view)
-        self._wanted_bytes = _LENGTH_BYTES
         while end - at >= _LENGTH_BYTES:
             length = int.from_bytes(view[at : at + _LENGTH_BYTES], "big")
             if length > self._max_frame_bytes:
@@ -212,8 +218,8 @@ class TcpLink(asyncio.Protocol):
                 return
             body = at + _LENGTH_BYTES
             if end - body < length:
-                self._wanted_bytes = _LENGTH_BYTES + length
-                break
+                self._keep(view[at:], body + length - end)
+                return
             at = body + length
             try:
                 self.on_frame(view[body:at])
@@ -224,7 +230,18 @@ class TcpLink(asyncio.Protocol):
             if self._closed:
                 return
         if at < end:
-            self._received += view[at:]
+            self._keep(view[at:], at + _LENGTH_BYTES - end)
+
+    def _keep(self, piece: memoryview, missing_bytes: int) -> None:
+        """Add to the incomplete frame. Small pieces are merged, so that they take little memory."""
+        received = self._received
+        self._missing_bytes = missing_bytes
+        if len(piece) >= _SMALL_PIECE_BYTES:
+            received.append(piece)
+        elif received and isinstance(last := received[-1], bytearray):
+            last += piece
+        else:
+            received.append(bytearray(piece))
 
     def _reject(self, length: int, prefix: bytes) -> None:
         if prefix in _HTTP_PREFIXES and self._transport is not None:

@@ -74,7 +74,7 @@ class ScriptedBookie:
         self.kinds.append(kind)
         if kind == Kind.ADD_RECORDS:
             assert link.handshake.features & handshake.RECORD_ADDS
-            statuses = map(self.storage.add, decode_add_records(memoryview(frame)))
+            statuses = map(self.storage.add, decode_add_records(memoryview(frame))[1].requests())
             link.deliver(encode_add_records_reply(first_id, bytes(statuses)))
         elif kind == Kind.ADD_BATCH:
             assert link.handshake.features & handshake.ADD_BATCHES

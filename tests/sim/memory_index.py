@@ -136,7 +136,7 @@ class MemoryIndex:
 
     def _apply(self, batch: IndexBatch) -> None:
         for ledger_id, entry_id, location in batch.locations:
-            self._entries.setdefault(ledger_id, {})[EntryId(entry_id)] = location
+            self._entries.setdefault(ledger_id, {})[EntryId(entry_id)] = Location(*location)
         self._states.update(batch.states)
         for ledger_id in batch.forgotten:
             self._entries.pop(ledger_id, None)

@@ -98,7 +98,10 @@ class FrameLink(Protocol):
 
 
 OnFrame = Callable[[memoryview], None]
-"""A callback for each frame's body. The view is valid only during the call."""
+"""A callback for each frame's body.
+
+The view is valid only during the call, unless it is a view of `bytes`.
+"""
 
 OnClosed = Callable[[], None]
 
