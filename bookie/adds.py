@@ -209,23 +209,13 @@ class Adds:
                 )
             ):
                 break
+            last = first
             if more:
                 last = EntryId(first + more)
-                record = batch, ledger, first, last, confirmed, offset, length
-                ledger.recent.update(dict.fromkeys(range(first, last + 1), record))
+                ledger.group_starts.append(first)
                 further_entries += more
                 tables_bytes += table_bytes(more + 1)
-            else:
-                last = first
-                record = ledger.recent[first] = (
-                    batch,
-                    ledger,
-                    first,
-                    last,
-                    confirmed,
-                    offset,
-                    length,
-                )
+            record = ledger.recent[first] = batch, ledger, first, last, confirmed, offset, length
             if last > ledger.highest:
                 ledger.highest = last
             ledger.known = True
@@ -254,7 +244,7 @@ class Adds:
         Return `_NEW` if the entry is absent or damaged, None if it is waiting for its commit, and
         otherwise the status for the reply.
         """
-        recent = ledger.recent.get(add.entry_id)
+        recent = ledger.recent_record(add.entry_id)
         if recent is not None:
             known = self._bodies.get(recent, ledger.ledger_id, add.entry_id)
         else:

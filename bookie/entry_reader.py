@@ -78,7 +78,7 @@ class EntryReader:
     async def prefetch(self, ledger: Ledger, request: ReadRequest) -> None:
         """Load the part of the index that the request needs."""
         first = request.first_entry_id
-        if first not in ledger.recent:
+        if ledger.recent_record(first) is None:
             end = first + min(request.max_entries, self._limits.max_read_entries)
             await self._index.prefetch(ledger.ledger_id, range(first, min(end, ledger.highest + 1)))
 
@@ -131,16 +131,15 @@ class EntryReader:
             entry_ids=entry_ids,
             stripes=request.stripes,
         )
-        recent = ledger.recent
         while not entries or room.is_left:
             count = len(entries)
             entry_id = EntryId(entry_ids[count])
-            record = recent.get(entry_id)
+            record = ledger.recent_record(entry_id)
             if record is None:
                 await self._gather_stored(
                     ledger, entry_id, room, entries, memory, urgent=request.fence
                 )
-                if not room.is_left or entry_ids[len(entries)] not in recent:
+                if not room.is_left or not ledger.recent_record(entry_ids[len(entries)]):
                     return  # the index has returned all that fits
             elif record[0].stage != PENDING:
                 room.take(copy_record(record).entries(entry_id), entries)

@@ -20,6 +20,8 @@ from magnetar.ids import EntryId, LedgerId
 class IndexBatch:
     """Changes to the index that are applied together, in the order of this class's fields."""
 
+    groups: list[tuple[LedgerId, range, tuple[FileId, int, int]]] = field(default_factory=list)
+    """Like `locations`, for all entries of a group at once."""
     locations: list[tuple[LedgerId, int, tuple[FileId, int, int]]] = field(default_factory=list)
     """The `Location` of each entry id, which may be a plain tuple. A group's entries share it."""
     states: dict[LedgerId, bytes] = field(default_factory=dict)

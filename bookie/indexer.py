@@ -12,7 +12,6 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable, Sequence
-from itertools import repeat
 from typing import Final
 
 from bookie.catch_up import catch_up
@@ -23,7 +22,7 @@ from bookie.limits import BookieLimits
 from bookie.log_files import LogFiles
 from bookie.log_record import INDEXED, LogItem, LogRecord
 from bookie.record import RECORD_HEADER_BYTES, FileId, Location, LogPosition, RecordKind
-from bookie.record_batch import RecordBatch
+from bookie.record_batch import BatchedRecord, RecordBatch
 from magnetar.errors import StorageError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -204,23 +203,30 @@ class Indexer:
         batch = IndexBatch()
         sizes = {file_id: dict(by_ledger) for file_id, by_ledger in self._uncounted.items()}
         reached, written_records, taken = self._reached, self._written_records, 0
+        max_entries, entries = self._limits.index_batch_records, 0
         has_others = False
         for item in self._waiting:
             if isinstance(item, LogPosition):
                 reached = item
-            elif len(batch.locations) + len(batch.states) >= self._limits.index_batch_records:
+            elif entries >= max_entries:
                 break
             elif isinstance(item, RecordBatch):
                 by_ledger = sizes.setdefault(item.file_id, {})
-                written_records = self._add_records(batch, item, written_records, by_ledger)
+                records = item.records[written_records : written_records + max_entries - entries]
+                added, added_entries = _add_records(
+                    batch, records, by_ledger, max_entries - entries
+                )
+                written_records += added
+                entries += added_entries
                 if written_records < item.record_count:
                     break
                 written_records = 0
             elif isinstance(item, LogRecord):
                 self._add_record(batch, item)
+                entries += item.count
                 has_others = True
             taken += 1
-        entries = self._uncounted_entries + len(batch.locations)
+        entries += self._uncounted_entries
         if (
             taken == len(self._waiting)
             or has_others  # a deletion needs the counters of its ledger
@@ -233,27 +239,6 @@ class Indexer:
         self._uncounted, self._uncounted_entries = sizes, entries
         self._reached, self._written_records = reached, written_records
         self._written(taken, batch.position)
-
-    def _add_records(
-        self, batch: IndexBatch, item: RecordBatch, start: int, sizes: dict[LedgerId, int]
-    ) -> int:
-        """Add the item's records from `start` on that fit, and return where they end."""
-        locations, file_id, item_offset = batch.locations, item.file_id, item.offset
-        max_entries = self._limits.index_batch_records
-        records = item.records[start : start + max_entries - len(locations)]
-        end = start
-        for _, ledger, first, last, _, offset, length in records:
-            end += 1
-            ledger_id = ledger.ledger_id
-            location = file_id, item_offset + offset, length
-            sizes[ledger_id] = sizes.get(ledger_id, 0) + RECORD_HEADER_BYTES + length
-            if first == last:
-                locations.append((ledger_id, first, location))
-                continue
-            locations += zip(repeat(ledger_id), range(first, last + 1), repeat(location))
-            if len(locations) >= max_entries:
-                break
-        return end
 
     def _add_record(self, batch: IndexBatch, record: LogRecord) -> None:
         if record.kind == RecordKind.ADD:  # copied from the end of the log at startup
@@ -312,6 +297,29 @@ class Indexer:
             batch = self._cached.popleft()
             self.cached_bytes -= batch.memory_bytes
             batch.forget()
+
+
+def _add_records(
+    batch: IndexBatch, records: list[BatchedRecord], sizes: dict[LedgerId, int], max_entries: int
+) -> tuple[int, int]:
+    """Add records of one `RecordBatch`, and return the numbers of records and entries added.
+
+    It stops early after a group with which `max_entries` is reached.
+    """
+    file_id, start = records[0][0].file_id, records[0][0].offset
+    count = further_entries = 0
+    for _, ledger, first, last, _, offset, length in records:
+        count += 1
+        ledger_id = ledger.ledger_id
+        sizes[ledger_id] = sizes.get(ledger_id, 0) + RECORD_HEADER_BYTES + length
+        if first == last:
+            batch.locations.append((ledger_id, first, (file_id, start + offset, length)))
+            continue
+        batch.groups.append((ledger_id, range(first, last + 1), (file_id, start + offset, length)))
+        further_entries += last - first
+        if count + further_entries >= max_entries:
+            break
+    return count, count + further_entries
 
 
 def _add_sizes(batch: IndexBatch, sizes: _Sizes) -> None:

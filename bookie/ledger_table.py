@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
@@ -23,12 +24,13 @@ _LOADS_AT_ONCE: Final = 4
 class Ledger:
     """The in-memory state of one ledger.
 
-    `recent` holds all entries that are not indexed yet (R24), and caches some indexed entries.
+    `recent` has all records that are not indexed yet (R24), and caches some indexed ones.
     """
 
     __slots__ = (
         "deleted",
         "fenced",
+        "group_starts",
         "highest",
         "known",
         "last_add_confirmed",
@@ -54,11 +56,26 @@ class Ledger:
         self.known = state is not None
         """Whether the bookie has ever stored an entry or a state record for this ledger."""
         self.recent: dict[int, BatchedRecord] = {}
+        """The records by their first entry ids."""
+        self.group_starts: list[int] = []
+        """Those ids for the groups, which ascend because a group is always above `highest`."""
         self.highest = NO_ENTRY_ID
         """The highest entry id ever accepted. An add with a higher id cannot be a duplicate."""
         self.last_entry = NO_ENTRY_ID
         """The highest durable entry id."""
         self.last_add_confirmed = NO_ENTRY_ID
+
+    def recent_record(self, entry_id: int) -> BatchedRecord | None:
+        """Return the record in memory that has this entry, if any."""
+        record = self.recent.get(entry_id)
+        if record is None and (before := bisect_left(self.group_starts, entry_id)):
+            _, _, _, last, _, _, _ = group = self.recent[self.group_starts[before - 1]]
+            return group if entry_id <= last else None
+        return record
+
+    def clear_recent(self) -> None:
+        self.recent.clear()
+        self.group_starts.clear()
 
 
 class LedgerTable:

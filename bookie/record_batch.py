@@ -19,8 +19,7 @@ BatchedRecord: TypeAlias = tuple["RecordBatch", "Ledger", EntryId, EntryId, Entr
 Each add needs one, and a plain tuple is created five times as fast as an instance of a class.
 """
 
-_RECORD_OVERHEAD_BYTES: Final = 300
-_ENTRY_OVERHEAD_BYTES: Final = 100
+_RECORD_OVERHEAD_BYTES: Final = 400
 _BATCH_OVERHEAD_BYTES: Final = 400
 _MAX_SHARED_WASTE: Final = 256
 """A batch keeps its frame instead of a copy if the rest of it is this many times smaller."""
@@ -57,22 +56,13 @@ class RecordBatch(LogItem):
     @property
     def memory_bytes(self) -> int:
         """The memory that the batch uses once it is durable."""
-        return (
-            self.size_bytes
-            + _BATCH_OVERHEAD_BYTES
-            + self.record_count * _RECORD_OVERHEAD_BYTES
-            + self.count * _ENTRY_OVERHEAD_BYTES
-        )
+        return self.size_bytes + _BATCH_OVERHEAD_BYTES + self.record_count * _RECORD_OVERHEAD_BYTES
 
     def forget(self) -> None:
-        """Remove the entries from the `recent` entries of their ledgers."""
+        """Remove the records from the `recent` ones of their ledgers."""
         for _, ledger, first, last, _, _, _ in self.records:
-            if first == last:
-                ledger.recent.pop(first, None)
-            else:
-                pop = ledger.recent.pop
-                for entry_id in range(first, last + 1):
-                    pop(entry_id, None)
+            if ledger.recent.pop(first, None) and last > first:  # absent after a deletion
+                ledger.group_starts.remove(first)
         self.records.clear()
 
 

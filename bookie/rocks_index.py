@@ -19,9 +19,10 @@ import contextlib
 import logging
 import shutil
 import struct
+from collections import deque
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import islice, repeat
 from pathlib import Path
 from typing import Final
 
@@ -137,6 +138,11 @@ class RocksIndex:
         changes = WriteBatch(raw_mode=True)
         put = changes.put
         pack_key, pack_location = _ENTRY_KEY.pack, _LOCATION.pack
+        for ledger_id, entry_ids, location in batch.groups:
+            # The keys are consecutive numbers. A loop in Python would take twice as long.
+            first = int.from_bytes(pack_key(b"e", ledger_id, entry_ids.start))
+            keys = map(int.to_bytes, range(first, first + len(entry_ids)), repeat(_ENTRY_KEY.size))
+            deque(map(put, keys, repeat(pack_location(*location))), maxlen=0)
         packed, value = None, b""
         for ledger_id, entry_id, location in batch.locations:
             if location is not packed:

@@ -79,7 +79,7 @@ class StoredStates:
             return True
         if not await self._change(ledger, replace(ledger.latest_state, deleted=True)):
             return False
-        ledger.recent.clear()
+        ledger.clear_recent()
         self._counters.ledgers_deleted += 1
         return True
 

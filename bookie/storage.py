@@ -242,7 +242,7 @@ class BookieStorage:
     ) -> ReadReply | None:
         """Return the reply, or None after a wait that makes another attempt necessary."""
         ledger = self._table.get(request.ledger_id)  # a wait may have evicted it
-        recent = ledger.recent.get(request.first_entry_id)
+        recent = ledger.recent_record(request.first_entry_id)
         if recent is not None and recent[0].stage == PENDING:
             # The entry's commit is in progress, so it may or may not be stored.
             await self.pending.settled(recent[0])

@@ -116,6 +116,8 @@ class _Descriptors:
     def __init__(self, max_open: int) -> None:
         self._max_open = max_open
         self._files: OrderedDict[FileAppendFile, None] = OrderedDict()
+        self.newest: FileAppendFile | None = None
+        """The file that was used last, if it is still open."""
 
     def used(self, file: FileAppendFile) -> None:
         """Mark an open file as most recently used. If too many files are open, close the least
@@ -123,12 +125,15 @@ class _Descriptors:
         """
         self._files[file] = None
         self._files.move_to_end(file)
+        self.newest = file
         if len(self._files) > self._max_open:
             for other in [*self._files][: len(self._files) - self._max_open]:
                 other.release_descriptor()
 
     def closed(self, file: FileAppendFile) -> None:
         self._files.pop(file, None)
+        if self.newest is file:
+            self.newest = None
 
 
 class FileAppendFile(AppendFile):
@@ -237,14 +242,16 @@ class FileAppendFile(AppendFile):
 
     def _begin_write(self) -> None:
         """Keep the descriptor open for the disk's thread until `_end_write` is called."""
-        try:
-            self._opened()
-        except OSError as error:
-            raise self._failure("open", error) from error
+        if self._descriptors.newest is not self:
+            try:
+                self._opened()
+            except OSError as error:
+                raise self._failure("open", error) from error
         self._writes += 1
 
     def _end_write(self) -> None:
-        self._writes = max(self._writes - 1, 0)
+        if self._writes:
+            self._writes -= 1
 
     # on the disk's thread
 
@@ -262,7 +269,10 @@ class FileAppendFile(AppendFile):
             self._fatally("sync", lambda: sync_data(self._descriptor))
             raise DiskFull(f"cannot write {self._name}: the disk is full") from error
         # A failed sync is never retried: the kernel may have dropped the dirty pages.
-        self._fatally("sync", partial(sync_data, self._descriptor))
+        try:
+            sync_data(self._descriptor)
+        except OSError as error:
+            raise self._failure("sync", error) from error
         return end
 
     def _write(self, parts: Sequence[Buffer], offset: int) -> int:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from bookie.limits import BookieLimits
 from bookie.storage import BookieStorage
+from ledger.add_frames import decode_add_records, encode_add_records
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
@@ -36,6 +37,10 @@ def request(
     """Return an add request. The default body names the entry and the ledger."""
     content = b"entry %d of %d" % (entry, ledger) if body is None else body
     return AddRequest.make(LedgerId(ledger), EntryId(entry), EntryId(lac), content, recovery)
+
+
+def frame_of(adds: Sequence[AddRequest]) -> bytes:
+    return b"".join(encode_add_records(1, adds))
 
 
 class Harness:
@@ -85,6 +90,14 @@ class Harness:
     async def add(self, add: AddRequest) -> Status:
         async with asyncio.timeout(30):
             return await self.add_nowait(add)
+
+    async def add_all(self, adds: Sequence[AddRequest]) -> list[Status]:
+        """Store the adds as one request."""
+        future: asyncio.Future[bytearray] = asyncio.get_running_loop().create_future()
+        _, records = decode_add_records(memoryview(frame_of(adds)))
+        self.storage.adds.store(records, future.set_result)
+        async with asyncio.timeout(30):
+            return [*map(Status, await future)]
 
     async def fill(self, count: int, *, ledger: int = LEDGER, first: int = 0) -> None:
         """Add `count` entries, and assert that all succeed."""

@@ -8,16 +8,18 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
+from bookie.limits import BookieLimits
 from bookie.server import BookieServer, ServerLimits
+from ledger.add_frames import decode_add_records_reply
 from ledger.handshake import NONCE_BYTES, ClientHandshake, HandshakeState
-from ledger.wire import AddReply, Kind, Message, decode_message, peek
+from ledger.wire import AddReply, Kind, Message, Status, decode_message, peek
 from magnetar.errors import MagnetarError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address, FrameLink
 from metadata.cluster import ClusterKeys
 from serverlib.runtime.tcp import TcpNetwork
-from tests.bookie.harness import Harness, harness
+from tests.bookie.harness import LIMITS, Harness, harness
 
 KEY = b"k" * 32
 KEYS = ClusterKeys(KEY)
@@ -31,7 +33,7 @@ class Client:
     handshake: ClientHandshake
     link: FrameLink | None = None
     frames: list[bytes] = field(default_factory=list)
-    replies: dict[int, Message] = field(default_factory=dict)
+    replies: dict[int, Message | list[Status]] = field(default_factory=dict)
     error: MagnetarError | None = None
     closed: bool = False
     changed: asyncio.Event = field(default_factory=asyncio.Event)
@@ -43,6 +45,8 @@ class Client:
             self.error = step.failed
             if step.reply is not None:
                 self.sender.send(step.reply)
+        elif peek(frame)[0] == Kind.ADD_RECORDS_REPLY:
+            self.replies[peek(frame)[1]] = decode_add_records_reply(frame)
         elif peek(frame)[0] != Kind.ERROR:
             request_id, message = decode_message(frame)
             count = message.count if isinstance(message, AddReply) else 1
@@ -83,9 +87,9 @@ async def connect(server: BookieServer, key: bytes = KEY, *, shake: bool = True)
 
 @asynccontextmanager
 async def serving(
-    limits: ServerLimits | None = None,
+    limits: ServerLimits | None = None, storage_limits: BookieLimits = LIMITS
 ) -> AsyncIterator[tuple[Harness, BookieServer]]:
-    async with harness() as it:
+    async with harness(storage_limits) as it:
         server = BookieServer(
             it.storage, TcpNetwork(), KEYS, BOOKIE, SystemClock(), random.Random(3), limits
         )

@@ -246,7 +246,7 @@ def test_no_bytes_harm_the_server(frames: list[bytes], proven: bool) -> None:
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("kind", [Kind.ADD, Kind.READ, Kind.READ_LAC])
+@pytest.mark.parametrize("kind", [Kind.ADD, Kind.ADD_RECORDS, Kind.READ, Kind.READ_LAC])
 async def test_truncated_requests_are_bad_requests(kind: Kind) -> None:
     async with serving() as (it, server):
         link = DeadLink()

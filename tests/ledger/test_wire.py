@@ -6,10 +6,12 @@ import contextlib
 from pathlib import Path
 
 import pytest
+from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
 from ledger import add_frames, wire
+from ledger.record_header import CHECKED_FIELDS, RECORD_HEADER_BYTES
 from ledger.wire import (
     AddReply,
     AddRequest,
@@ -197,3 +199,76 @@ def test_a_batch_of_adds_with_missing_or_extra_bytes_is_rejected() -> None:
     for wrong in (*(frame[:end] for end in range(len(frame))), frame + b"x", empty):
         with pytest.raises(InvalidFrame):
             add_frames.decode_add_batch(memoryview(wrong))
+
+
+def records_frame() -> tuple[list[AddRequest], bytes]:
+    adds = [*batch_frame()[0], AddRequest.of_entries(9, 3, 2, [b"ab", b"", b"c"])]
+    return adds, b"".join(add_frames.encode_add_records(9, adds))
+
+
+def test_the_golden_frames_of_records_never_change() -> None:
+    adds, frame = records_frame()
+    statuses = [Status.OK, Status.FENCED, Status.OVERLOADED, Status.OK]
+    reply = add_frames.encode_add_records_reply(9, bytes(statuses))
+    request_id, records = add_frames.decode_add_records(memoryview(frame))
+
+    golden = GOLDEN.with_name("bookie_add_records.txt").read_text().split()
+    assert [frame.hex(), reply.hex()] == golden
+    assert (request_id, [*records.requests()]) == (9, adds)
+    assert records == add_frames.AddRecords.of(adds)
+    assert add_frames.decode_add_records_reply(memoryview(reply)) == statuses
+
+
+def test_records_with_missing_or_extra_bytes_are_rejected() -> None:
+    _, frame = records_frame()
+    empty = b"".join(add_frames.encode_add_records(9, []))
+
+    for wrong in (*(frame[:end] for end in range(len(frame))), frame + b"x", empty):
+        with pytest.raises(InvalidFrame):
+            add_frames.decode_add_records(memoryview(wrong))
+
+
+def test_a_flipped_bit_in_a_body_marks_its_add_and_elsewhere_rejects_the_frame() -> None:
+    adds, frame = records_frame()
+    owners: list[int | None] = [None] * (4 + len(adds))
+    for number, one in enumerate(adds):
+        owners += [None] * RECORD_HEADER_BYTES + [number] * len(one.body)
+
+    for at, owner in enumerate(owners, len(frame) - len(owners)):
+        wrong = bytearray(frame)
+        wrong[at] ^= 0x10
+        if owner is None:
+            with pytest.raises(InvalidFrame):
+                add_frames.decode_add_records(memoryview(wrong))
+        else:
+            flags = add_frames.decode_add_records(memoryview(wrong))[1].flags
+            marked = [n for n, one in enumerate(flags) if one & add_frames.BAD_DIGEST_FLAG]
+            assert marked == [owner]
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        {"kind": 2},
+        {"flags": 1},
+        {"count": 3},
+        {"entry": -1, "lac": -2},
+        {"entry": 2**63 - 1},
+        {"lac": 5},
+        {"lac": -2},
+        {"body": b"no group"},
+    ],
+)
+def test_a_record_with_right_checksums_and_a_wrong_field_is_rejected(changed) -> None:
+    body = AddRequest.of_entries(7, 5, 4, [b"a", b"b"]).body
+
+    def decode(kind=1, flags=0, count=2, entry=5, lac=4, body=body) -> None:
+        digest = wire.entry_digest(7, entry, lac, body, count)
+        fields = CHECKED_FIELDS.pack(kind, flags, count - 1, len(body), 7, entry, lac, digest)
+        start = add_frames.encode_add_records(1, [add()])[:2]
+        frame = b"".join([*start, fields, crc32c(fields).to_bytes(4), body])
+        add_frames.decode_add_records(memoryview(frame))
+
+    decode()
+    with pytest.raises(InvalidFrame):
+        decode(**changed)

@@ -135,6 +135,9 @@ class MemoryIndex:
         return self._position
 
     def _apply(self, batch: IndexBatch) -> None:
+        for ledger_id, entry_ids, location in batch.groups:
+            entries = dict.fromkeys(entry_ids, Location(*location))
+            self._entries.setdefault(ledger_id, {}).update(entries)
         for ledger_id, entry_id, location in batch.locations:
             self._entries.setdefault(ledger_id, {})[EntryId(entry_id)] = Location(*location)
         self._states.update(batch.states)

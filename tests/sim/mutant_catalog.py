@@ -91,10 +91,9 @@ CATALOG: tuple[Mutant, ...] = (
         "ack_before_sync",
         "R4: an add is acknowledged before its commit is on the disk",
         (
-            "bookie/storage.py",
-            "        self.pending.append(record)\n        return None\n",
-            "        record.on_done = None\n        self.pending.append(record)\n"
-            "        return Status.OK\n",
+            "bookie/adds.py",
+            "        batch.waiters.append(partial(request.settle, start, len(taken)))\n",
+            "        request.settle(start, len(taken), Status.OK)\n",
         ),
     ),
     _mutant(
@@ -343,27 +342,60 @@ CATALOG: tuple[Mutant, ...] = (
     ),
     _mutant(
         "logged_not_indexed_unseen",
-        "reads look in the index only and miss entries that are logged but not indexed yet",
+        "R24: reads look in the index only and miss entries that are logged but not indexed yet",
         (
             "bookie/entry_reader.py",
-            "            record = recent.get(entry_id)\n            if record is None:\n",
-            "            record = recent.get(entry_id)\n"
-            "            if record is None or record.stage == LOGGED:\n",
+            "            if record is None:\n",
+            "            if record is None or record[0].stage == LOGGED:\n",
         ),
         ("bookie/entry_reader.py", "import PENDING", "import LOGGED, PENDING"),
         workload="log",
     ),
     _mutant(
+        "unindexed_group_seen_as_its_first_entry",
+        "R24: the other entries of a group are absent until it is indexed",
+        ("bookie/ledger_table.py", "return group if entry_id <= last else None", "return None"),
+        workload="log",
+    ),
+    _mutant(
+        "half_indexed_batch_taken_for_indexed",
+        "R24: the records of a request that do not fit into one write to the index are left out",
+        ("bookie/indexer.py", "if written_records < item.record_count:", "if False:"),
+        workload="log",
+    ),
+    _mutant(
         "replay_position_ahead_of_index",
-        "the position stored with the index runs ahead of its contents",
+        "R24: the position stored with the index runs ahead of its contents",
         (
             "bookie/indexer.py",
-            "        try:\n            self._files.usage.write(batch)\n",
-            "        for item in reversed(waiting):\n"
-            "            if isinstance(item, LogPosition):\n"
-            "                batch.position = item\n"
-            "                break\n"
-            "        try:\n            self._files.usage.write(batch)\n",
+            "        self._files.usage.write(batch)\n",
+            "        batch.position = self._waiting[-1]\n        self._files.usage.write(batch)\n",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "request_stored_in_its_first_ledger",
+        "R23: all adds of a request are taken for those of its first ledger",
+        ("bookie/adds.py", "ledger = loaded(ledger_id)", "ledger = admitted"),
+        workload="cluster",
+    ),
+    _mutant(
+        "request_answered_with_its_first_outcome",
+        "R23: the reply confirms the adds of a request that have no outcome yet",
+        (
+            "bookie/adds.py",
+            "        self._unsettled -= count\n",
+            "        self._unsettled = min(self._unsettled, 1) - 1\n",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "refusal_of_first_add_only",
+        "R23: a refusal goes to the first add of its request, and the refused add is confirmed",
+        (
+            "bookie/adds.py",
+            "self._statuses[first : first + count] = bytes([status]) * count",
+            "self._statuses[0] = status",
         ),
         workload="log",
     ),
@@ -433,7 +465,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "group_indexed_by_its_first_entry",
         "R22: the other entries of a group are absent once they have left the cache",
-        ("bookie/indexer.py", "item.entry_ids, location", "item.entry_ids[:1], location"),
+        ("bookie/indexer.py", "range(first, last + 1)", "range(first, first + 1)"),
         workload="log",
     ),
     _mutant(
@@ -617,8 +649,8 @@ CATALOG: tuple[Mutant, ...] = (
         "fenced_bookie_takes_adds",
         "R9: a fenced ledger still takes normal adds",
         (
-            "bookie/storage.py",
-            "            if not request.recovery:\n                return Status.FENCED\n",
+            "bookie/adds.py",
+            "            if not flags & RECOVERY_FLAG:\n                return Status.FENCED\n",
             "",
         ),
         workload="log",

@@ -165,6 +165,8 @@ class BookieProcess(Process):
         limits = BookieLimits(
             file_bytes=file_bytes,
             index_batch_records=8,
+            # Every other incarnation indexes so late that most reads and crashes come first (R24).
+            index_pause_s=0.5 if (self.life + world.bookies.index(self)) % 2 else 0.02,
             read_only_below_bytes=1,
             reserve_bytes=1,
             idle_mark_s=0.05,

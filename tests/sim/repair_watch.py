@@ -35,8 +35,8 @@ def _serves(bookie: BookieProcess, ledger_id: int, entry_id: int) -> bool:
     ledger = storage._table.get(ledger_id)
     if ledger.deleted:
         return False
-    if entry_id in ledger.recent:
-        return ledger.recent[entry_id][0].stage != PENDING
+    if (record := ledger.recent_record(entry_id)) is not None:
+        return record[0].stage != PENDING
     with suppress(CorruptRecord):
         for location in storage.index.locate(ledger_id, entry_id, 1, 0):
             header, _ = storage.files.read_now(location)

@@ -57,7 +57,7 @@ else:
     import fcntl
 
     def _full_sync_command() -> int | None:
-        return getattr(fcntl, "F_FULLFSYNC", None)
+        return vars(fcntl).get("F_FULLFSYNC")  # `getattr` would format an error for each sync
 
     def _sync_fully(descriptor: int) -> bool:
         """Sync a file with F_FULLFSYNC. Return False if the operating system or file system does

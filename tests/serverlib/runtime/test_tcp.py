@@ -188,6 +188,19 @@ def test_any_cutting_of_the_stream_gives_the_same_frames(
     assert asyncio.run(run()) == bodies
 
 
+async def test_a_frame_that_arrives_in_pieces_gets_immutable_bytes_of_its_own() -> None:
+    link, frames = TcpLink(1 << 20, lambda _: None), []
+    link.on_frame = frames.append
+    bodies = [bytes([number]) * 30_000 for number in range(3)]
+    stream = b"".join(struct.pack(">I", len(body)) + body for body in bodies)
+
+    for at in range(0, len(stream), 10_001):
+        link.data_received(stream[at : at + 10_001])
+
+    assert frames == bodies
+    assert [(type(one.obj), len(one.obj)) for one in frames] == [(bytes, 30_004)] * 3
+
+
 async def test_the_kernel_probes_silent_links() -> None:
     peer, other = Peer(), Peer()
     listener = await TcpNetwork().listen(HOST, peer.accept)
