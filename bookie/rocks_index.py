@@ -19,10 +19,9 @@ import contextlib
 import logging
 import shutil
 import struct
-from collections import deque
 from collections.abc import Iterator
 from functools import partial
-from itertools import islice, repeat
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +41,7 @@ _LEDGER_KEY = struct.Struct(">cQ")
 _LOCATION = struct.Struct(">QQI")
 _POSITION = struct.Struct(">QQ")
 _SIZE = struct.Struct(">Q")
+_SINGLE_BYTES: Final = [bytes([value]) for value in range(256)]
 _HIGHEST: Final = 2**64 - 1
 _KEYS_PER_BLOCK: Final = 64
 """A lower bound of the entries in one block of a RocksDB file."""
@@ -139,15 +139,12 @@ class RocksIndex:
         put = changes.put
         pack_key, pack_location = _ENTRY_KEY.pack, _LOCATION.pack
         for ledger_id, entry_ids, location in batch.groups:
-            # The keys are consecutive numbers. A loop in Python would take twice as long.
-            first = int.from_bytes(pack_key(b"e", ledger_id, entry_ids.start))
-            keys = map(int.to_bytes, range(first, first + len(entry_ids)), repeat(_ENTRY_KEY.size))
-            deque(map(put, keys, repeat(pack_location(*location))), maxlen=0)
+            _put_group(changes, ledger_id, entry_ids, pack_location(*location))
         packed, value = None, b""
         for ledger_id, entry_id, location in batch.locations:
             if location is not packed:
                 packed, value = location, pack_location(*location)
-            put(pack_key(b"e", ledger_id, entry_id), value)
+            changes[pack_key(b"e", ledger_id, entry_id)] = value
         for ledger_id, state in batch.states.items():
             put(_LEDGER_KEY.pack(b"s", ledger_id), state)
         for ledger_id in batch.forgotten:
@@ -326,6 +323,18 @@ class RocksIndex:
                 packed = value
                 location = _location(value)
             yield _ENTRY_KEY.unpack(key)[2], location
+
+
+def _put_group(changes: WriteBatch, ledger_id: LedgerId, entry_ids: range, value: bytes) -> None:
+    """Put a key for each entry. Replacing a key's last byte is cheaper than packing a new one."""
+    first = entry_ids.start
+    while first < entry_ids.stop:
+        key = _ENTRY_KEY.pack(b"e", ledger_id, first)
+        prefix = key[:-1]
+        endings = _SINGLE_BYTES[key[-1] : key[-1] + entry_ids.stop - first]
+        for ending in endings:
+            changes[prefix + ending] = value
+        first += len(endings)
 
 
 def _set_size(changes: WriteBatch, key: bytes, size_bytes: int) -> None:

@@ -304,6 +304,15 @@ def test_the_size_of_a_group_counts_once(index: Index) -> None:
     assert index.locate(LedgerId(7), EntryId(0), 4, 20) == places[:4]
 
 
+@pytest.mark.parametrize("entry_ids", [range(3, 5), range(250, 256), range(65_000, 66_024)])
+def test_a_group_has_a_key_for_each_of_its_entries_and_no_other(index: Index, entry_ids) -> None:
+    index.write(IndexBatch(groups=[(LedgerId(7), entry_ids, place(1))]))
+
+    assert index.locate(7, entry_ids.start, 2_000, 99) == [place(1)] * len(entry_ids)
+    assert index.locate(7, entry_ids.start - 1, 1, 0) == []
+    assert index.last_entry(7) == entry_ids[-1]
+
+
 async def test_sums_are_computed_again_after_an_older_release_has_run(tmp_path: Path) -> None:
     index = RocksIndex(tmp_path / "index")
     usage = Usage()
