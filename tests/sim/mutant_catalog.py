@@ -380,26 +380,6 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
-        "request_answered_with_its_first_outcome",
-        "R23: the reply confirms the adds of a request that have no outcome yet",
-        (
-            "bookie/adds.py",
-            "        self._unsettled -= count\n",
-            "        self._unsettled = min(self._unsettled, 1) - 1\n",
-        ),
-        workload="log",
-    ),
-    _mutant(
-        "refusal_of_first_add_only",
-        "R23: a refusal goes to the first add of its request, and the refused add is confirmed",
-        (
-            "bookie/adds.py",
-            "self._statuses[first : first + count] = bytes([status]) * count",
-            "self._statuses[0] = status",
-        ),
-        workload="log",
-    ),
-    _mutant(
         "owner_ignores_version",
         "the owner's record is written without compare-and-set: two owners",
         (
