@@ -103,7 +103,7 @@ class BookieHttp:
                 "free_bytes": storage.disk.free_bytes(),
                 "total_bytes": storage.disk.total_bytes(),
                 "log_bytes": storage.files.total_bytes(),
-                "live_bytes": storage.files.usage.total_bytes,
+                "live_bytes": storage.live_bytes(),
                 "log_files": len(storage.files.listed),
                 "ledgers": len(await storage.ledger_ids()),
                 "pending_bytes": storage.pending_bytes,

@@ -108,6 +108,15 @@ class Indexer:
             if isinstance(item, LogItem)
         )
 
+    def uncounted_bytes(self) -> int:
+        """Return the size of the durable ADD records that the index's counters lack."""
+        batches = [item for item in self._waiting if isinstance(item, RecordBatch)]
+        size_bytes = sum(batch.size_bytes for batch in batches)
+        if self._written_records:
+            _, _, _, _, _, written_bytes, _ = batches[0].records[self._written_records]
+            size_bytes -= written_bytes
+        return size_bytes + sum(sum(sizes.values()) for sizes in self._uncounted.values())
+
     async def write_waiting(self) -> None:
         """Index the records that are durable now, in several turns, unless the index fails."""
         if not self._waiting:

@@ -118,7 +118,7 @@ class BookieMetrics(Collector):
                 "unindexed_bytes": indexer.waiting_bytes,
                 "cached_bytes": indexer.cached_bytes,
                 "log_bytes": files.total_bytes(),
-                "live_bytes": files.usage.total_bytes,
+                "live_bytes": storage.live_bytes(),
                 "compaction_short_of_bytes": self._node.garbage.last.compaction.short_of_bytes,
                 "free_bytes": storage.disk.free_bytes(),
                 "read_only": storage.space.read_only,

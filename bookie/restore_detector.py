@@ -185,7 +185,7 @@ class RestoreDetector:
         self._reported_status = (address, stored_bytes)
 
     def _status(self) -> tuple[str, int]:
-        return self.address, self._storage.files.usage.total_bytes
+        return self.address, self._storage.live_bytes()
 
     async def _save(self) -> None:
         """Save to disk the log position that was last reported to the metadata store.

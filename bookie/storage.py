@@ -286,6 +286,10 @@ class BookieStorage:
         """The number of bytes that are accepted but not durable yet."""
         return self.pending.size_bytes
 
+    def live_bytes(self) -> int:
+        """Return the size of the undeleted ledgers, with the records that are not indexed yet."""
+        return self.files.usage.total_bytes + self.indexer.uncounted_bytes()
+
     def memory_used_bytes(self) -> dict[str, int]:
         """Return how much of the memory budget each use has now."""
         return {

@@ -66,6 +66,7 @@ async def test_R24_a_crash_at_any_step_of_indexing_keeps_the_entries_and_their_c
         for _ in range(steps):
             it.storage.indexer._write_some()
         assert it.storage.indexer.waiting_bytes
+        assert it.storage.live_bytes() == size_bytes
 
         await it.crash()
 

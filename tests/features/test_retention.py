@@ -47,7 +47,7 @@ SMALL = dict(
 
 def live_bytes(cluster: ClusterOnDisk) -> dict[str, int]:
     """Of ledgers that are not deleted, on each bookie, with what a record costs beside its body."""
-    return {name: node.storage.files.usage.total_bytes for name, node in cluster.bookies.items()}
+    return {name: node.storage.live_bytes() for name, node in cluster.bookies.items()}
 
 
 def within(cluster: ClusterOnDisk, kept_bytes: int, ledger_bytes: int, file_bytes: int) -> bool:
@@ -188,6 +188,8 @@ async def test_a_deleted_topic_is_gone_from_the_bookies(tmp_path: Path) -> None:
         topic = broker.registry.get(TopicName.parse("orders").full)
         assert topic is not None
         ledgers = topic.log.managed.record.every_ledger
+        for node in cluster.bookies.values():
+            await node.storage.indexer.write_waiting()
 
         await broker.lifecycle.delete("orders", force=True)
 
