@@ -27,15 +27,15 @@ class AckTracker:
     """Tracks the acknowledgements of one ledger. A slot is an index into the current ensemble."""
 
     __slots__ = (
-        "_acked",
-        "_counts",
-        "_late",
         "_masks",
+        "_missing",
         "_sizes",
+        "_spare",
         "_stripe_entries",
         "_tracked",
         "ack_quorum",
         "behind_bytes",
+        "confirmed_bytes",
         "ensemble_size",
         "frozen",
         "last_add_confirmed",
@@ -54,78 +54,63 @@ class AckTracker:
         self.last_add_pushed: int = last_add_confirmed
         self.frozen = False
         self.pending_bytes = 0
+        self.confirmed_bytes = 0
         self.behind_bytes = [0] * quorums.ensemble_size
         self._tracked = (1 << quorums.ensemble_size) - 1
-        self._acked: dict[int, int] = {}
-        self._late: dict[int, int] = {}
-        self._sizes: dict[int, int] = {}
-        self._counts: dict[int, int] = {}
+        self._spare = quorums.write_quorum - quorums.ack_quorum
+        self._missing: dict[int, int] = {}
+        """The slots whose acknowledgement an add waits for, whether it is confirmed or not."""
+        self._sizes: dict[int, tuple[int, int]] = {}
+        """The bytes and the entries of each add in `_missing`."""
 
     def push(self, size_bytes: int, count: int = 1) -> EntryId:
         """Register a new entry, or a group of `count`, and return the first id."""
         entry_id = self.last_add_pushed + 1
         self.last_add_pushed += count
-        self._counts[entry_id] = count
-        self._acked[entry_id] = 0
-        self._sizes[entry_id] = size_bytes
+        self._missing[entry_id] = self._masks[entry_id // self._stripe_entries % self.ensemble_size]
+        self._sizes[entry_id] = size_bytes, count
         self.pending_bytes += size_bytes
         return EntryId(entry_id)
 
-    def acknowledge(self, slot: int, entry_id: int) -> bool:
-        """Count an acknowledgement, and return whether `advance` may now confirm an entry."""
-        acked = self._acked.get(entry_id)
-        bit = 1 << slot
-        if acked is None:
-            self._acknowledge_late(slot, bit, entry_id)
-            return False
-        self._acked[entry_id] = acked = acked | bit
-        mask = self._masks[entry_id // self._stripe_entries % self.ensemble_size]
-        return (
-            entry_id == self.last_add_confirmed + 1
-            and (acked & mask).bit_count() >= self.ack_quorum
-        )
+    def acknowledge(self, slots: int, entry_id: int) -> bool:
+        """Count acknowledgements, and return whether `advance` may now confirm an entry.
 
-    def _acknowledge_late(self, slot: int, bit: int, entry_id: int) -> None:
-        missing = self._late.get(entry_id)
-        if missing is None or not missing & bit:
-            return
-        self.behind_bytes[slot] -= self._sizes[entry_id]
-        if missing == bit:
-            del self._late[entry_id], self._sizes[entry_id]
-        else:
-            self._late[entry_id] = missing ^ bit
+        `slots` has a bit for each bookie that has stored the entry.
+        """
+        missing = self._missing.get(entry_id, 0)
+        if not (slots := slots & missing):
+            return False
+        self._missing[entry_id] = missing = missing ^ slots
+        if entry_id > self.last_add_confirmed:
+            return entry_id == self.last_add_confirmed + 1 and missing.bit_count() <= self._spare
+        while slots:
+            slot = slots.bit_length() - 1
+            self.behind_bytes[slot] -= self._sizes[entry_id][0]
+            slots ^= 1 << slot
+        if not missing:
+            del self._missing[entry_id], self._sizes[entry_id]
+        return False
 
     def advance(self) -> int:
         """Confirm, in order, all entries that have reached their ack quorum. Return the LAC."""
-        if self.frozen:
-            return self.last_add_confirmed
-        masks, size, quorum, acked = self._masks, self.ensemble_size, self.ack_quorum, self._acked
-        entry_id = self.last_add_confirmed + 1
-        while (acks := acked.get(entry_id)) is not None:
-            mask = masks[entry_id // self._stripe_entries % size]
-            if (acks & mask).bit_count() < quorum:
+        while not self.frozen:
+            entry_id = self.last_add_confirmed + 1
+            missing = self._missing.get(entry_id)
+            if missing is None or missing.bit_count() > self._spare:
                 break
-            del acked[entry_id]
-            self._confirm(entry_id, mask & ~acks)
-            entry_id += self._counts.pop(entry_id)
-        self.last_add_confirmed = entry_id - 1
+            size_bytes, count = self._sizes[entry_id]
+            self.last_add_confirmed += count
+            self.pending_bytes -= size_bytes
+            self.confirmed_bytes += size_bytes
+            if missing & self._tracked:
+                self._missing[entry_id] = missing & self._tracked
+            else:
+                del self._missing[entry_id], self._sizes[entry_id]
+            while missing:
+                slot = missing.bit_length() - 1
+                self.behind_bytes[slot] += size_bytes
+                missing ^= 1 << slot
         return self.last_add_confirmed
-
-    def _confirm(self, entry_id: int, missing: int) -> None:
-        length = self._sizes[entry_id]
-        self.pending_bytes -= length
-        tracked = missing & self._tracked
-        if tracked:
-            self._late[entry_id] = tracked
-        else:
-            del self._sizes[entry_id]
-        behind = self.behind_bytes
-        slot = 0
-        while missing:
-            if missing & 1:
-                behind[slot] += length
-            missing >>= 1
-            slot += 1
 
     def replace_slot(self, slot: int) -> None:
         """Record that the bookie at ensemble index `slot` is replaced from entry LAC + 1 on.
@@ -134,11 +119,12 @@ class AckTracker:
         missed earlier entries, re-replication copies them later.
         """
         invariant(self.frozen, "R6", "an ensemble changes only while completions are frozen")
-        keep = ~(1 << slot)
-        for entry_id, acked in self._acked.items():
-            self._acked[entry_id] = acked & keep
         self.fail_slot(slot)
-        self._tracked |= ~keep
+        for entry_id in self._missing:
+            if entry_id > self.last_add_confirmed:
+                write_set = self._masks[entry_id // self._stripe_entries % self.ensemble_size]
+                self._missing[entry_id] |= write_set & 1 << slot
+        self._tracked |= 1 << slot
         self.behind_bytes[slot] = 0
 
     def fail_slot(self, slot: int) -> None:
@@ -148,11 +134,13 @@ class AckTracker:
         """
         keep = ~(1 << slot)
         self._tracked &= keep
-        for entry_id, missing in list(self._late.items()):
+        for entry_id, missing in list(self._missing.items()):
+            if entry_id > self.last_add_confirmed:
+                break
             if missing & keep:
-                self._late[entry_id] = missing & keep
+                self._missing[entry_id] = missing & keep
             else:
-                del self._late[entry_id], self._sizes[entry_id]
+                del self._missing[entry_id], self._sizes[entry_id]
 
     def reachable(self, failed_mask: int) -> bool:
         """Return whether every write set can reach its ack quorum without the failed bookies.

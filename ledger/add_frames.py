@@ -16,8 +16,9 @@ the flags and replies of ADD.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from crc32c import crc32c
@@ -36,6 +37,7 @@ from ledger.wire import (
     STATE_FLAG,
     AddRequest,
     Kind,
+    OnStatus,
     Status,
     add_flags,
     checked_add,
@@ -60,23 +62,61 @@ HeaderFields = tuple[int, int, int, int, LedgerId, EntryId, EntryId, int, int]
 """The values of a `RECORD_HEADER`."""
 
 
-def encode_add_records(request_id: int, requests: Sequence[AddRequest]) -> list[Buffer]:
+OnStatuses = Callable[[Sequence[Status]], None]
+"""Receives one bookie's status for each add of an `AddList`."""
+
+
+class AddList:
+    """Adds and their records, which are encoded once for all their bookies."""
+
+    __slots__ = ("flags", "parts", "requests", "size_bytes")
+
+    def __init__(self, requests: Iterable[AddRequest] = ()) -> None:
+        self.requests: list[AddRequest] = []
+        self.flags = bytearray()
+        self.parts: list[Buffer] = []
+        self.size_bytes = 0
+        """The total size of the bodies."""
+        for add in requests:
+            self.append(add)
+
+    def append(self, add: AddRequest) -> None:
+        size_bytes = len(add.body)
+        header = encode_record_header(
+            ADD_RECORD,
+            size_bytes,
+            add.ledger_id,
+            add.entry_id,
+            add.last_add_confirmed,
+            add.digest,
+            add.count,
+        )
+        self.requests.append(add)
+        self.flags.append(add.recovery * RECOVERY_FLAG | add.state * STATE_FLAG)
+        self.parts += header, add.body
+        self.size_bytes += size_bytes
+
+
+def collect_statuses(count: int, on_statuses: OnStatuses) -> list[OnStatus]:
+    """Return a callback for each of so many adds. The last to run calls `on_statuses`."""
+    statuses: dict[int, Status] = {}
+
+    def collect(number: int, status: Status) -> None:
+        statuses[number] = status
+        if len(statuses) == count:
+            on_statuses([statuses[one] for one in range(count)])
+
+    return [partial(collect, number) for number in range(count)]
+
+
+def encode_add_records(request_id: int, lists: Iterable[AddList]) -> list[Buffer]:
     """Encode adds as the parts of one frame, without copying the bodies."""
     flags = bytearray()
-    parts: list[Buffer] = [_COUNTED.pack(Kind.ADD_RECORDS, request_id, len(requests)), flags]
-    for add in requests:
-        if not add.record_header:
-            add.record_header = encode_record_header(
-                ADD_RECORD,
-                len(add.body),
-                add.ledger_id,
-                add.entry_id,
-                add.last_add_confirmed,
-                add.digest,
-                add.count,
-            )
-        flags.append(add.recovery * RECOVERY_FLAG | add.state * STATE_FLAG)
-        parts += add.record_header, add.body
+    parts: list[Buffer] = [b""]
+    for adds in lists:
+        flags += adds.flags
+        parts += adds.parts
+    parts[0] = _COUNTED.pack(Kind.ADD_RECORDS, request_id, len(flags)) + flags
     return parts
 
 
@@ -93,8 +133,9 @@ class AddRecords:
     @classmethod
     def of(cls, requests: Sequence[AddRequest]) -> AddRecords:
         """Encode the adds of another frame as records, and verify their digests."""
-        _, encoded_flags, *parts = encode_add_records(0, requests)
-        flags = bytearray(encoded_flags)
+        adds = AddList(requests)
+        flags = adds.flags
+        parts = adds.parts
         for number, add in enumerate(requests):
             if not add.verify():
                 flags[number] |= BAD_DIGEST_FLAG

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from ledger.add_frames import AddList, OnStatuses
 from ledger.framed_client import BookieClientLimits, FramedBookieClient
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.ids import BookieId
@@ -23,6 +24,9 @@ class BookieClient(Protocol):
         self, bookie: BookieId, request: AddRequest, on_reply: Callable[[Status], None]
     ) -> None:
         """Send an add. `on_reply` is called once, and never before this call returns."""
+
+    def add_all(self, bookie: BookieId, lists: Sequence[tuple[AddList, OnStatuses]]) -> None:
+        """Send these adds now. Each callback is called once, and never before this call returns."""
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
         """Add one entry and wait for its status."""

@@ -24,11 +24,17 @@ import contextlib
 import logging
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, NamedTuple
 
-from ledger.add_frames import decode_add_records_reply, encode_add_batch, encode_add_records
+from ledger.add_frames import (
+    AddList,
+    OnStatuses,
+    collect_statuses,
+    decode_add_records_reply,
+    encode_add_batch,
+    encode_add_records,
+)
 from ledger.handshake import (
     ADD_BATCHES,
     GROUP_ADDS,
@@ -61,9 +67,10 @@ from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Buffer, FrameLink, Network
 from metadata.cluster import ClusterKeys
+from serverlib.next_turn import report_exception
 
 REQUEST_BYTES: Final = 256 << 10
-"""The max size of the bodies in a request with several adds."""
+"""A request takes no more adds once its bodies have this size."""
 REQUEST_ADDS: Final = 1_024
 
 _log = logging.getLogger(__name__)
@@ -79,30 +86,35 @@ class LinkState(Enum):
     CLOSED = "closed"
 
 
-@dataclass(slots=True)
 class _Adds:
-    """The adds of one request, and their callbacks."""
+    """The adds of one request, in lists that each have a callback."""
 
-    requests: list[AddRequest] = field(default_factory=list)
-    callbacks: list[OnStatus] = field(default_factory=list)
-    size_bytes: int = 0
-    deadline_s: float = 0.0
+    __slots__ = ("callbacks", "count", "deadline_s", "lists", "size_bytes")
 
-    def append(self, request: AddRequest, on_reply: OnStatus) -> None:
-        self.requests.append(request)
-        self.callbacks.append(on_reply)
+    def __init__(self, deadline_s: float = 0.0) -> None:
+        self.lists: list[AddList] = []
+        self.callbacks: list[OnStatuses] = []
+        self.count = 0
+        self.size_bytes = 0
+        self.deadline_s = deadline_s
+
+    def append(self, adds: AddList, on_statuses: OnStatuses) -> None:
+        self.lists.append(adds)
+        self.callbacks.append(on_statuses)
+        self.count += len(adds.requests)
+        self.size_bytes += adds.size_bytes
 
     def complete(self, statuses: Sequence[Status]) -> None:
-        """Call each callback. One that raises does not keep the other ledgers from their reply."""
-        for on_reply, status in zip(self.callbacks, statuses, strict=True):
+        """Call each callback. One that raises does not keep the others from their replies."""
+        end = 0
+        for adds, on_statuses in zip(self.lists, self.callbacks, strict=True):
             try:
-                on_reply(status)
+                on_statuses(statuses[end : (end := end + len(adds.requests))])
             except Exception as error:
-                context = {"message": "cannot handle the reply to an add", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
+                report_exception(error)
 
     def fail(self, status: Status) -> None:
-        self.complete([status] * len(self.callbacks))
+        self.complete([status] * self.count)
 
 
 class _PendingRead(NamedTuple):
@@ -169,14 +181,14 @@ class BookieLink:
 
     def next_request_id(self) -> int:
         """Return the id for a read, which follows all adds that were submitted before."""
-        self._send_adds()
+        self.send_adds()
         self._request_id += 1
         return self._request_id
 
     @property
     def has_pending(self) -> bool:
         """Whether any request is waiting for its reply."""
-        return bool(self._adds or self._reads or self._unsent.requests)
+        return bool(self._adds or self._reads or self._unsent.count)
 
     @property
     def takes_filters(self) -> bool:
@@ -185,26 +197,25 @@ class BookieLink:
 
     def submit_add(self, request: AddRequest, on_reply: OnStatus) -> None:
         """Send an add in the next turn. If it cannot be sent, it gets UNKNOWN or OVERLOADED."""
-        unsent = self._unsent
-        size_bytes = unsent.size_bytes + len(request.body)
-        if size_bytes > REQUEST_BYTES or len(unsent.requests) == REQUEST_ADDS:
-            self._send_adds()
-            unsent = self._unsent
-            size_bytes = len(request.body)
-        unsent.size_bytes = size_bytes
-        unsent.requests.append(request)
-        unsent.callbacks.append(on_reply)
+        self.queue_adds(AddList([request]), lambda statuses: on_reply(statuses[0]))
         if not self._is_send_due:
             self._is_send_due = True
             asyncio.get_running_loop().call_soon(self._end_turn)
 
     def _end_turn(self) -> None:
         self._is_send_due = False
-        self._send_adds()
+        self.send_adds()
 
-    def _send_adds(self) -> None:
+    def queue_adds(self, adds: AddList, on_statuses: OnStatuses) -> None:
+        """Put adds into the next request. The caller must then call `send_adds`."""
+        unsent = self._unsent
+        unsent.append(adds, on_statuses)
+        if unsent.size_bytes >= REQUEST_BYTES or unsent.count >= REQUEST_ADDS:
+            self.send_adds()
+
+    def send_adds(self) -> None:
         adds = self._unsent
-        if not adds.requests:
+        if not adds.count:
             return
         self._unsent = _Adds()
         if (refusal := self._refusal(adds.size_bytes)) is not None:
@@ -216,7 +227,7 @@ class BookieLink:
             self._send_to_older_bookie(adds, now_s)
             return
         request_id = self._track(adds)
-        frame = encode_add_records(request_id, adds.requests)
+        frame = encode_add_records(request_id, adds.lists)
         self._send(request_id, frame, adds.size_bytes, now_s, is_last=True)
 
     def _track(self, adds: _Adds) -> int:
@@ -226,20 +237,27 @@ class BookieLink:
 
     def _send_to_older_bookie(self, adds: _Adds, now_s: float) -> None:
         """Give each add a request id of its own, and send the frames that the bookie knows."""
-        known = _Adds()
-        for request, on_reply in zip(adds.requests, adds.callbacks, strict=True):
-            if request.count > 1 and not self._features & GROUP_ADDS:
-                add_singly(request, known.append, on_reply)
-            else:
-                known.append(request, on_reply)
+        requests: list[AddRequest] = []
+
+        def track(request: AddRequest, on_reply: OnStatus) -> None:
+            requests.append(request)
+            single = _Adds(adds.deadline_s)
+            single.append(AddList([request]), lambda statuses: on_reply(statuses[0]))
+            self._track(single)
+
         first_id = self._request_id + 1
-        for request, on_reply in zip(known.requests, known.callbacks, strict=True):
-            self._track(_Adds([request], [on_reply], len(request.body), adds.deadline_s))
+        for listed, on_statuses in zip(adds.lists, adds.callbacks, strict=True):
+            callbacks = collect_statuses(len(listed.requests), on_statuses)
+            for request, on_reply in zip(listed.requests, callbacks, strict=True):
+                if request.count > 1 and not self._features & GROUP_ADDS:
+                    add_singly(request, track, on_reply)
+                else:
+                    track(request, on_reply)
         if self._features & ADD_BATCHES:
-            frame = encode_add_batch(first_id, known.requests)
+            frame = encode_add_batch(first_id, requests)
             self._send(first_id, frame, adds.size_bytes, now_s, is_last=True)
             return
-        for request_id, request in enumerate(known.requests, first_id):
+        for request_id, request in enumerate(requests, first_id):
             single: tuple[Buffer, ...] = encode_add(request_id, request)
             if not self._features & STATE_ADDS:
                 single = without_state_flag(single)
@@ -439,9 +457,9 @@ class BookieLink:
     def _complete_adds(self, request_id: int, statuses: Sequence[Status]) -> None:
         if (adds := self._adds.get(request_id)) is None:
             return
-        if len(statuses) != len(adds.callbacks):
+        if len(statuses) != adds.count:
             raise InvalidFrame(
-                f"invalid add reply: it has {len(statuses)} statuses for {len(adds.callbacks)} adds"
+                f"invalid add reply: it has {len(statuses)} statuses for {adds.count} adds"
             )
         del self._adds[request_id]
         adds.complete(statuses)

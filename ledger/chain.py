@@ -13,10 +13,8 @@ The chain closes a ledger at its last add confirmed (LAC). Entries that are stil
 certainly not part of that ledger, and go to the next one in order. If another process closes the
 ledger first, their outcome is unknown and the chain is permanently fenced (M3).
 
-Entries that are appended in one turn of the event loop are sent as one group (R22). A group costs
-much more than an entry, so while one is in flight, the next waits for its confirmation or until it
-has as many entries. With two in flight, it waits unless it is full. In a striped ledger, a group
-ends with its stripe.
+Entries wait until `ledger.outbox` sends its next request to their bookies, unless they fill a
+group. They are then sent as one group (R22). In a striped ledger, a group ends with its stripe.
 
 A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
 past its limits (M8).
@@ -26,13 +24,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+import sys
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from enum import Enum
-from itertools import islice
+from itertools import chain, groupby
+from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
+from ledger.append import Append, OnAppended, SingleAppend
+from ledger.bookie_link import REQUEST_BYTES
 from ledger.driver import LedgerStore, LedgerWriterHandle
 from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES
 from ledger.fresh_id import ReservedId
@@ -55,18 +58,6 @@ from magnetar.errors import (
 from magnetar.ids import EntryId, LedgerId
 from metadata.levels import LONG_STRIPES
 from metadata.store import QuotaExceeded
-
-OnAppended = Callable[[Position | LedgerError], None]
-"""The callback of an append. Callbacks run once each, in the order of the appends.
-
-The argument is the entry's position, LedgerFenced (outcome unknown) or LedgerClosed (certainly not
-stored).
-"""
-OnAppendedMany = Callable[[Position | LedgerError, int], None]
-"""A callback that appends share. It runs once for consecutive entries with the same outcome.
-
-The arguments are what `OnAppended` would get for the first of them, and their number.
-"""
 
 CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it closes the ledger without them."""
@@ -125,19 +116,13 @@ class ChainRecorder(Protocol):
         """Return whether the topic's stored metadata lists the ledger, or True if unsure."""
 
 
-class Room(NamedTuple):
-    """What the open ledger can still take. It is full once either number is 0 or less."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Rollover:
+    """The limits at which a ledger is full."""
 
-    entries: int = MAX_GROUP_ENTRIES
-    size_bytes: int = MAX_GROUP_BYTES
-
-
-@dataclass(slots=True)
-class _Callback:
-    """The callback of some consecutive pending entries."""
-
-    on_done: OnAppendedMany
-    entries: int
+    entries: int = sys.maxsize
+    size_bytes: int = sys.maxsize
+    age_s: float = math.inf
 
 
 @dataclass(slots=True)
@@ -162,30 +147,31 @@ class LedgerChain:
         ledgers: LedgerStore,
         quorums: Callable[[], Quorums],
         recorder: ChainRecorder,
-        room_in: Callable[[LedgerWriterHandle, float], Room],
+        rollover: Rollover,
         on_fenced: Callable[[LedgerError], None],
         properties: tuple[tuple[str, str], ...] = (),
     ) -> None:
-        """Create an idle chain. `properties` are stored in the metadata of each of its ledgers.
-
-        `room_in` gets the open ledger's writer, and the monotonic time at which it was opened.
-        """
+        """Create an idle chain. `properties` are stored in the metadata of each of its ledgers."""
         self._name = name
         self._properties = properties
         self._ledgers = ledgers
         self._quorums = quorums
         self._recorder = recorder
-        self._room_in = room_in
+        self.rollover = rollover
         self._on_fenced = on_fenced
-        self._pending: deque[bytes] = deque()
-        self._callbacks: deque[_Callback] = deque()
-        self._in_flight: deque[int] = deque()
-        """The number of entries in each add that was sent. They are the oldest pending ones."""
-        self._unsent: list[bytes] = []
-        """The pending entries that follow those in flight, and are for the open ledger too."""
+        self._in_flight: deque[list[Append]] = deque()
+        """The appends of each add that was sent. They are the oldest pending ones."""
+        self._unsent: list[Append] = []
+        """The appends that follow those in flight, and are for the open ledger too."""
         self._unsent_bytes = 0
+        self._waiting: deque[Append] = deque()
+        """The appends that follow those, and wait for the next ledger."""
+        self._sent_entries = 0
+        self._sent_bytes = 0
+        self._is_open = False
+        """Whether the state is WRITING, and no end of the ledger is wanted."""
         self._flush_due = False
-        self._last_confirmed = BEFORE_FIRST
+        self._last_confirmed = -1, -1
         self._ended: list[EndedLedger] = []
         self._record_waiters: list[asyncio.Future[None]] = []
         """Futures that complete once the closed ledgers are written to the topic record."""
@@ -195,6 +181,7 @@ class LedgerChain:
         self._close_wanted = False
         self._close_deadline_s = 0.0
         self._snapshot: _Snapshot | None = None
+        self._ledger_id = BEFORE_FIRST.ledger_id
         self._opened_s = 0.0
         self._placed_among = 0
         """The number of writable bookies when the open ledger was created."""
@@ -227,88 +214,101 @@ class LedgerChain:
 
     def append(self, body: bytes, on_done: OnAppended) -> None:
         """Queue an entry. `on_done` is always called later, never from within this call."""
-        self.append_all([body], lambda result, _count: on_done(result))
+        self.submit(SingleAppend(body, on_done))
 
-    def append_all(self, bodies: Sequence[bytes], on_done: OnAppendedMany) -> None:
-        """Like `append`, but entries that are stored together share one call of `on_done`."""
-        if self.error is not None or self._close_wanted:
+    def submit(self, append: Append) -> None:
+        """Like `append`, but entries that are stored together may share one call of `on_done`."""
+        if self._is_open:
+            writer = self.writer
+            assert writer is not None
+            self._unsent.append(append)
+            size_bytes = len(append.body)
+            self.pending_bytes += size_bytes
+            self._unsent_bytes += size_bytes
+            if self._unsent_bytes >= MAX_GROUP_BYTES or not writer.takes_groups:
+                self._flush()
+                return
+            queue = writer.queue
+            if not self._flush_due:
+                self._flush_due = True
+                queue.call_when_ready(self._flush)
+            queue.waiting_bytes += size_bytes
+            if queue.waiting_bytes >= REQUEST_BYTES:
+                queue.send_soon()
+        elif self.error is not None or self._close_wanted:
             error = self.error or LedgerClosed(f"{self._name} is closed")
-            asyncio.get_running_loop().call_soon(on_done, error, len(bodies))
-            return
-        self._pending += bodies
-        callbacks = self._callbacks
-        if callbacks and callbacks[-1].on_done is on_done:
-            callbacks[-1].entries += len(bodies)
+            asyncio.get_running_loop().call_soon(append.on_done, [append], error)
         else:
-            callbacks.append(_Callback(on_done, len(bodies)))
-        self.pending_bytes += (size_bytes := sum(map(len, bodies)))
-        writer = self.writer
-        if self.state is not ChainState.WRITING or writer is None or self._must_end:
+            self._waiting.append(append)
+            self.pending_bytes += len(append.body)
             self._kick()
-            return
-        self._unsent += bodies
-        self._unsent_bytes += size_bytes
-        if self._unsent_bytes >= MAX_GROUP_BYTES or not writer.takes_groups:
-            self._flush()
-        elif not self._flush_due:
-            self._flush_soon_if_due()
 
-    def _flush_soon_if_due(self) -> None:
-        in_flight = self._in_flight
-        if not in_flight or (len(in_flight) == 1 and len(self._unsent) >= in_flight[0]):
-            self._flush_due = True
-            asyncio.get_running_loop().call_soon(self._flush)
+    def pending(self) -> list[Append]:
+        """Return the appends that have no outcome yet, oldest first."""
+        return [*chain(*self._in_flight, self._unsent, self._waiting)]
 
     def _flush(self) -> None:
-        unsent, self._unsent, self._unsent_bytes, self._flush_due = self._unsent, [], 0, False
-        if unsent:
-            assert self.writer is not None
-            self._send(self.writer, unsent)
-
-    def _send(self, writer: LedgerWriterHandle, bodies: Iterable[bytes]) -> None:
         """Send the entries in groups until the ledger is full. The rest is for the next ledger."""
-        group: list[bytes] = []
-        size_bytes, room = 0, self._group_room(writer)
-        for body in bodies:
-            if group and (
-                len(group) >= room.entries
-                or size_bytes >= room.size_bytes
-                or size_bytes + len(body) > MAX_GROUP_BYTES
-            ):
-                if not self._send_group(writer, group):
-                    return
-                group, size_bytes, room = [], 0, self._group_room(writer)
-            group.append(body)
-            size_bytes += len(body)
-        if group:
-            self._send_group(writer, group)
+        unsent = self._unsent
+        self._unsent = []
+        self._unsent_bytes = 0
+        self._flush_due = False
+        writer = self.writer
+        start = 0
+        while start < len(unsent):
+            assert writer is not None
+            bodies = [unsent[start].body]
+            if start + 1 < len(unsent) and writer.takes_groups:
+                self._fill_group(writer, bodies, unsent, start)
+            try:
+                writer.add_group(bodies, self._added)
+            except LedgerError:
+                break  # the writer has just stopped, which is about to be handled
+            self._in_flight.append(unsent[start : (start := start + len(bodies))])
+            if self._is_full_after(writer, bodies) and self._ledgers.metadata_available:
+                self._roll_wanted = True
+                self._kick()
+                break
+        if start < len(unsent):
+            self._waiting.extendleft(reversed(unsent[start:]))
 
-    def _group_room(self, writer: LedgerWriterHandle) -> Room:
-        if not writer.takes_groups:
-            return Room(1)
-        room = self._room_in(writer, self._opened_s)
-        entries = writer.stripe_room if writer.is_striped else MAX_GROUP_ENTRIES
-        return Room(min(room.entries, entries), room.size_bytes) if min(room) > 0 else Room(entries)
+    def _fill_group(
+        self, writer: LedgerWriterHandle, bodies: list[bytes], unsent: list[Append], start: int
+    ) -> None:
+        """Add to the body of `unsent[start]` those of the following entries that may join it."""
+        max_entries = writer.stripe_room if writer.is_striped else MAX_GROUP_ENTRIES
+        room_entries = self.rollover.entries - self._sent_entries
+        room_bytes = self.rollover.size_bytes - self._sent_bytes
+        if room_entries > 0 and room_bytes > 0:
+            max_entries = min(max_entries, room_entries)
+        else:  # it grows past its limits (M8)
+            room_bytes = MAX_GROUP_BYTES
+        size_bytes = len(bodies[0])
+        for append in unsent[start + 1 : start + max_entries]:
+            if size_bytes >= room_bytes:
+                return
+            size_bytes += len(append.body)
+            if size_bytes > MAX_GROUP_BYTES:
+                return
+            bodies.append(append.body)
 
-    def _send_group(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
-        """Return whether the ledger takes more entries."""
-        try:
-            writer.add_group(group, self._added)
-        except LedgerError:
-            return False  # the writer has just stopped, which is about to be handled
-        self._in_flight.append(len(group))
-        has_room = min(self._room_in(writer, self._opened_s)) > 0
+    def _is_full_after(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
+        """Count a group that was sent, and return whether it is to be the ledger's last."""
+        self._sent_entries += len(group)
+        self._sent_bytes += sum(map(len, group))
+        rollover = self.rollover
+        is_full = (
+            self._sent_entries >= rollover.entries
+            or self._sent_bytes >= rollover.size_bytes
+            or self._ledgers.clock.monotonic_s() - self._opened_s >= rollover.age_s
+        )
         if writer.is_striped and self._needs_other_stripes(writer, group):
-            has_room = False
+            is_full = True
         if self._adds_since_growth is not None:
             self._adds_since_growth += 1
             if self._adds_since_growth >= BUSY_ADDS and self._ledgers.claim_spread():
-                has_room = False
-        if has_room or not self._ledgers.metadata_available:
-            return True
-        self._roll_wanted = True
-        self._kick()
-        return False
+                is_full = True
+        return is_full
 
     def _needs_other_stripes(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
         return (
@@ -319,59 +319,53 @@ class LedgerChain:
 
     def _added(self, result: EntryId | LedgerError) -> None:
         """Handle the writer's result for the oldest add in flight."""
-        count = self._in_flight.popleft()
-        if isinstance(result, LedgerClosed):
-            return  # not stored: the entries stay in the queue for the next ledger
         if isinstance(result, LedgerError):
-            self._fail(result, count)
-            return
-        assert self.writer is not None
-        first = Position(self.writer.ledger_id, EntryId(result - count + 1))
-        invariant(first > self._last_confirmed, "I5", "an entry was confirmed after a later entry")
-        self._last_confirmed = Position(first.ledger_id, result)
-        if self._unsent and not self._flush_due:
-            self._flush_soon_if_due()
-        if not self._in_flight:
-            self._wake.set()
+            return  # the writer has stopped, so the chain is fenced or opens the next ledger
         try:
-            self._confirm(first, count)
+            self._confirm(result)
         except Exception as error:
             # Otherwise the rest of this group would get the positions of the next one.
             self.fence(LedgerFenced(f"internal error in {self._name}: {error!r}"))
             raise
+        if not self._is_open and not self._in_flight:
+            self._wake.set()
 
-    def _confirm(self, first: Position, count: int) -> None:
-        """Call the callbacks of the oldest pending entries, which are stored from `first` on."""
-        ledger_id = first.ledger_id
-        entry_id: int = first.entry_id
-        for on_done, entries in self._take_oldest(count):
-            if self.on_confirmed is not None:
-                self.on_confirmed(Position(ledger_id, EntryId(entry_id + entries - 1)))
-            on_done(Position(ledger_id, EntryId(entry_id)), entries)
-            entry_id += entries
-
-    def _fail(self, error: LedgerError, count: int) -> None:
-        for on_done, entries in self._take_oldest(count):
-            on_done(error, entries)
-
-    def _take_oldest(self, count: int) -> Iterator[tuple[OnAppendedMany, int]]:
-        """Remove this many pending entries, and yield each callback with its number of them.
-
-        It ends early if a callback has fenced the chain, which fails the other entries.
-        """
-        callbacks = self._callbacks
-        take = self._pending.popleft
-        while count and callbacks:
-            callback = callbacks[0]
-            entries = min(callback.entries, count)
-            count -= entries
-            callback.entries -= entries
-            if not callback.entries:
-                callbacks.popleft()
-            self.pending_bytes -= sum([len(take()) for _ in range(entries)])
+    def _confirm(self, last_entry: int) -> None:
+        """Call the callbacks of the oldest group, unless one of them fences the chain."""
+        in_flight = self._in_flight
+        group = in_flight[0]
+        is_in_order = (self._ledger_id, last_entry - len(group)) >= self._last_confirmed
+        invariant(is_in_order, "I5", "an entry was confirmed after a later entry")
+        self._last_confirmed = self._ledger_id, last_entry
+        while in_flight and in_flight[0] is group:
+            on_done = group[0].on_done
+            count = size_bytes = 0
+            for append in group:
+                if append.on_done is not on_done:
+                    break
+                count += 1
+                size_bytes += len(append.body)
+            last = Position(self._ledger_id, EntryId(last_entry - len(group) + count))
+            if count == len(group):
+                appends = in_flight.popleft()
+            else:
+                appends = group[:count]
+                del group[:count]
+            self.pending_bytes -= size_bytes
             if self._snapshot is not None:
-                self._snapshot.covers = max(self._snapshot.covers - entries, 0)
-            yield callback.on_done, entries
+                self._snapshot.covers = max(self._snapshot.covers - count, 0)
+            if self.on_confirmed is not None:
+                self.on_confirmed(last)
+            on_done(appends, last)
+
+    def _fail_all(self, error: LedgerError) -> None:
+        pending = self.pending()
+        self._in_flight.clear()
+        self._unsent = []
+        self._waiting.clear()
+        self.pending_bytes = 0
+        for on_done, appends in groupby(pending, attrgetter("on_done")):
+            on_done([*appends], error)
 
     # -- rollover, snapshots and closing -------------------------------------------------------
 
@@ -414,7 +408,7 @@ class LedgerChain:
         if not self._ledgers.metadata_available:
             raise ConnectionLoss("the metadata store is not responding")
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._snapshot = _Snapshot(records, done, len(self._pending))
+        self._snapshot = _Snapshot(records, done, len(self.pending()))
         self._kick()
         await shield(done)
 
@@ -451,11 +445,10 @@ class LedgerChain:
             return
         self._move(ChainState.FENCED)
         self.error = error
-        self._unsent.clear()
         self._cancel_bookies()
         if self.writer is not None:
             self.writer.abandon(str(error))
-        self._fail(error, len(self._pending))
+        self._fail_all(error)
         if self._snapshot is not None and not self._snapshot.done.done():
             self._snapshot.done.set_exception(error)
             self._snapshot.done.exception()  # mark it as retrieved; there may be no waiter
@@ -488,6 +481,8 @@ class LedgerChain:
     # -- the task that opens and closes ledgers ------------------------------------------------
 
     def _kick(self) -> None:
+        """Start the task if it has work. Call this after each change of `_must_end`."""
+        self._is_open = self.state is ChainState.WRITING and not self._must_end
         if self._task is None and self._has_work():
             self._task = asyncio.create_task(self._run(), name=f"{self._name} chain")
 
@@ -496,7 +491,7 @@ class LedgerChain:
             return False
         if self.writer is not None:
             return self._must_end
-        return self._must_end or self._open_wanted or bool(self._pending or self._ended)
+        return self._must_end or self._open_wanted or bool(self._waiting or self._ended)
 
     async def _run(self) -> None:
         try:
@@ -518,7 +513,7 @@ class LedgerChain:
             await self._end_ledger(self.writer)
         elif self._snapshot is not None:
             await self._write_snapshot(self._snapshot)
-        elif (self._pending or ahead) and not self._close_timed_out:
+        elif (self._waiting or ahead) and not self._close_timed_out:
             await self._open_ledger()
         elif self._ended:
             await self._record_ends()
@@ -542,7 +537,7 @@ class LedgerChain:
         self._move(ChainState.CLOSED)
         self._cancel_bookies()
         self.error = LedgerClosed(f"{self._name} is closed")
-        self._fail(self.error, len(self._pending))
+        self._fail_all(self.error)
 
     async def _end_ledger(self, writer: LedgerWriterHandle) -> None:
         self._flush()
@@ -551,9 +546,8 @@ class LedgerChain:
         last_entry = await writer.close()
         if self.state is ChainState.FENCED:
             return
-        invariant(
-            not self._in_flight, "M3", "entries are still in flight after the ledger was closed"
-        )
+        while self._in_flight:  # certainly not stored
+            self._waiting.extendleft(reversed(self._in_flight.pop()))
         self.writer = None
         self._roll_wanted = self._stuck = False
         self.last_ended = EndedLedger(writer.ledger_id, last_entry + 1, writer.length_bytes)
@@ -623,7 +617,9 @@ class LedgerChain:
 
     def _start_writing(self, writer: LedgerWriterHandle) -> None:
         self.writer = writer
+        self._ledger_id = writer.ledger_id
         self._opened_s = self._ledgers.clock.monotonic_s()
+        self._sent_entries = self._sent_bytes = 0
         writer.on_stopped = self._writer_stopped
         writer.on_stuck = self._writer_stuck
         # Both can have changed while the ledger was being created and listed.
@@ -636,8 +632,9 @@ class LedgerChain:
             self.fence(writer.error)
             return
         # Entries after the requested snapshot must not go into a ledger that it replaces.
-        count = len(self._pending) if self._snapshot is None else self._snapshot.covers
-        self._send(writer, islice(self._pending, count))
+        count = len(self._waiting) if self._snapshot is None else self._snapshot.covers
+        self._unsent = [self._waiting.popleft() for _ in range(count)]
+        self._flush()
 
     def _writer_stopped(self, error: LedgerError) -> None:
         if not isinstance(error, LedgerClosed):
@@ -667,7 +664,7 @@ class LedgerChain:
                     self._quorums(), self._properties, reserved, self.stripes.stripe_entries
                 )
             except (NotEnoughBookies, ConnectionLoss, QuotaExceeded) as error:
-                if not self._pending and self._snapshot is None:
+                if not self._waiting and self._snapshot is None:
                     break
                 self._waiting_for = f"{self._name} cannot open a ledger: {error}"
                 if self._ended and isinstance(error, NotEnoughBookies):
@@ -735,8 +732,11 @@ class LedgerChain:
     def _snapshot_done(self, snapshot: _Snapshot, stored: Position) -> None:
         self._snapshot = None
         self._ends_recorded()
-        for on_done, entries in self._take_oldest(snapshot.covers):
-            on_done(stored, entries)
+        for _ in range(snapshot.covers):
+            if self._waiting:  # unless a callback has fenced the chain
+                covered = self._waiting.popleft()
+                self.pending_bytes -= len(covered.body)
+                covered.on_done([covered], stored)
         if not snapshot.done.done():
             snapshot.done.set_result(None)
 
@@ -747,6 +747,7 @@ class LedgerChain:
             f"invalid transition from {self.state.value} to {state.value}",
         )
         self.state = state
+        self._is_open = state is ChainState.WRITING and not self._must_end
 
 
 async def _add_all(writer: LedgerWriterHandle, records: Sequence[bytes]) -> None:

@@ -21,6 +21,7 @@ from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
 from ledger.load_admission import current_load
 from ledger.open_writers import OpenWriters
+from ledger.outbox import Outbox
 from ledger.placement import Placement
 from ledger.quorum import Quorums
 from ledger.range_reader import RangeReader
@@ -173,6 +174,7 @@ class LedgerStore:
         self._unclaimed = UnclaimedLedgers(ledgers.store)
         self._deferred = DeferredLedgers(ledgers.store)
         self.writers = OpenWriters()
+        self.outbox = Outbox(client, self.writers, clock)
         self.broker_level: Callable[[], int] = lambda: LEVEL
         """Returns the newest format version that all brokers can read."""
         self._steady_level = SteadyLevel(clock)
@@ -226,6 +228,7 @@ class LedgerStore:
             clock=self.clock,
             limits=self.limits,
             writers=self.writers,
+            outbox=self.outbox,
             allows_groups=self.level >= ENTRY_GROUPS,
         )
 

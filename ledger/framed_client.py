@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
 
+from ledger.add_frames import AddList, OnStatuses
 from ledger.bookie_link import BookieLink
 from ledger.limits import BookieClientLimits
 from ledger.wire import (
@@ -60,6 +61,14 @@ class FramedBookieClient:
     ) -> None:
         link = self._links.get(bookie) or self._open(bookie)
         link.submit_add(request, on_reply)
+        if self._sweeper is None:
+            self._schedule_sweep()
+
+    def add_all(self, bookie: BookieId, lists: Sequence[tuple[AddList, OnStatuses]]) -> None:
+        link = self._links.get(bookie) or self._open(bookie)
+        for adds, on_statuses in lists:
+            link.queue_adds(adds, on_statuses)
+        link.send_adds()
         if self._sweeper is None:
             self._schedule_sweep()
 

@@ -19,10 +19,11 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ClassVar, Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended, OnAppendedMany, Room
+from ledger.append import Append, OnAppended
+from ledger.chain import EndedLedger, LedgerChain, Rollover
 from ledger.compacted_store import CompactedStore
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import LedgerStore, LedgerWriterHandle, ReadHandle
+from ledger.driver import LedgerStore, ReadHandle
 from ledger.invariant import invariant
 from ledger.log_entry import LogEntry as LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
@@ -75,6 +76,14 @@ class LogPolicy:
     max_ledger_age_ms: int = 4 * 3_600_000
     """The age at which a ledger is rolled over. It is checked at every append."""
 
+    @property
+    def rollover(self) -> Rollover:
+        return Rollover(
+            entries=self.max_ledger_entries,
+            size_bytes=self.max_ledger_bytes,
+            age_s=self.max_ledger_age_ms / 1000,
+        )
+
 
 class ManagedLog(LogPositions):
     """The message log of a topic, like Pulsar's managed ledger. Create it with `open`."""
@@ -109,10 +118,12 @@ class ManagedLog(LogPositions):
             ledgers,
             lambda: self._policy.quorums,
             self,
-            self._room_in,
+            policy.rollover,
             self._fence,
         )
         self._chain.on_confirmed = self._confirmed
+        self.submit = self._chain.submit
+        """Like `append`, but entries that are stored together may share one call of `on_done`."""
         for info in owned.record.ledgers[-SAMPLED_LEDGERS:]:
             if info.entries > 0 and info.size_bytes:
                 self._chain.stripes.record(entries=info.entries, size_bytes=info.size_bytes)
@@ -234,6 +245,7 @@ class ManagedLog(LogPositions):
     @policy.setter
     def policy(self, policy: LogPolicy) -> None:
         self._policy = policy
+        self._chain.rollover = policy.rollover
 
     @property
     def pending_bytes(self) -> int:
@@ -372,21 +384,12 @@ class ManagedLog(LogPositions):
         """
         self._chain.append(body, on_done)
 
-    def append_all(self, bodies: Sequence[bytes], on_done: OnAppendedMany) -> None:
-        """Like `append`, but entries that are stored together share one call of `on_done`."""
-        self._chain.append_all(bodies, on_done)
+    def pending(self) -> list[Append]:
+        """Return the appends that have no outcome yet, oldest first."""
+        return self._chain.pending()
 
     def _confirmed(self, last: Position) -> None:
         self.last_confirmed = last
-
-    def _room_in(self, writer: LedgerWriterHandle, opened_s: float) -> Room:
-        policy = self._policy
-        if (self._clock.monotonic_s() - opened_s) * 1000 >= policy.max_ledger_age_ms:
-            return Room(0, 0)
-        return Room(
-            policy.max_ledger_entries - writer.last_add_pushed - 1,
-            policy.max_ledger_bytes - writer.length_bytes - writer.pending_bytes,
-        )
 
     async def roll(self) -> None:
         """Close the open ledger once its pending entries are stored.

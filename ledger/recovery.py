@@ -336,7 +336,7 @@ class LedgerRecovery:
             return self._replace(slot)
         self._unconfirmed.pop(self.metadata.fragments[-1].ensemble[slot], None)
         was_full = self._acks.pending_bytes >= MAX_UNSTORED_BYTES
-        if self._acks.acknowledge(slot, entry_id):
+        if self._acks.acknowledge(1 << slot, entry_id):
             before = self._acks.last_add_confirmed
             for stored in range(before + 1, self._acks.advance() + 1):
                 del self._unstored[stored]

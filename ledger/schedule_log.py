@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
+from ledger.append import OnAppended
+from ledger.chain import EndedLedger, LedgerChain, Rollover
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import BeforeRetry, LedgerStore, LedgerWriterHandle, ReadHandle
+from ledger.driver import BeforeRetry, LedgerStore, ReadHandle
 from ledger.log_entry import LogEntry
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
@@ -97,7 +98,7 @@ class ScheduleLog:
                 self._ledgers,
                 self._quorums,
                 self,
-                _room_in,
+                Rollover(size_bytes=MAX_LEDGER_BYTES),
                 self._on_fenced,
             )
 
@@ -273,7 +274,3 @@ class ScheduleLog:
         if not entries:
             raise EntryNotFound(f"entry {first} of schedule ledger {ledger_id} does not exist")
         return [LogEntry(Position(ledger_id, entry.entry_id), entry.body) for entry in entries]
-
-
-def _room_in(writer: LedgerWriterHandle, opened_s: float) -> Room:
-    return Room(size_bytes=MAX_LEDGER_BYTES - writer.length_bytes - writer.pending_bytes)

@@ -13,9 +13,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from ledger.chain import EndedLedger, LedgerChain, OnAppended, Room
+from ledger.append import OnAppended
+from ledger.chain import EndedLedger, LedgerChain, Rollover
 from ledger.doomed_ledgers import delete_doomed, with_doomed
-from ledger.driver import BeforeRetry, LedgerStore, LedgerWriterHandle, ReadHandle
+from ledger.driver import BeforeRetry, LedgerStore, ReadHandle
 from ledger.quorum import Quorums
 from ledger.state_snapshot import BYTES_PER_RECORD, Snapshot, encode_snapshot, replay_cost
 from ledger.state_tail import StateTail, joined, read_tail
@@ -54,7 +55,7 @@ class StateLog:
             ledgers=ledgers,
             quorums=quorums,
             recorder=self,
-            room_in=_room_in,
+            rollover=Rollover(),  # it grows until a snapshot replaces it
             on_fenced=on_fenced,
             properties=STATE_PROPERTIES,
         )
@@ -232,8 +233,3 @@ def _with_state_ledger(
             f" the previous state ledger id, {record.state_ledgers[-1]}"
         )
     return replace(record, state_ledgers=(*kept, opened))
-
-
-def _room_in(writer: LedgerWriterHandle, opened_s: float) -> Room:
-    """A state ledger is never full. It grows until a snapshot replaces it."""
-    return Room()

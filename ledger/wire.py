@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from itertools import pairwise
 from typing import Final
@@ -140,8 +140,6 @@ class AddRequest:
     digest: int
     state: bool = False
     count: int = 1
-    record_header: bytes = field(default=b"", init=False, repr=False, compare=False)
-    """The header of its record, once it is encoded. All its bookies get the same bytes."""
 
     @classmethod
     def make(

@@ -20,7 +20,8 @@ The caller does all metadata I/O, one operation at a time. It reads the metadata
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final, NamedTuple
@@ -84,14 +85,16 @@ class Target(NamedTuple):
     bookie: BookieId
 
 
-class SendAdd(NamedTuple):
+@dataclass(slots=True)  # a named tuple takes twice as long to create
+class SendAdd:
     """Send one entry or group to these bookies."""
 
     request: AddRequest
     targets: tuple[Target, ...]
 
 
-class Complete(NamedTuple):
+@dataclass(slots=True)
+class Complete:
     """Report that all entries up to `last_entry` are stored."""
 
     last_entry: EntryId
@@ -121,6 +124,7 @@ class Stop(NamedTuple):
 Effect = SendAdd | Complete | WriteMetadata | SlotFailed | Stop
 Effects = Sequence[Effect]
 NOTHING: Final[Effects] = ()
+_OPEN: Final = WriterState.OPEN  # reading a member of an enum takes as long as a call
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,7 +152,6 @@ class LedgerWriter:
         self.metadata = metadata
         self.version = version
         self.state = WriterState.OPEN
-        self.length_bytes = 0
         self.is_striped = metadata.is_striped
         self._stripe_entries = metadata.stripe_entries
         self._quorums = Quorums(metadata.ensemble_size, metadata.write_quorum, metadata.ack_quorum)
@@ -156,7 +159,7 @@ class LedgerWriter:
         self._placement = placement
         self._slow_limit_bytes = slow_limit_bytes
         self._is_state = metadata.is_state
-        self._unstored: dict[int, AddRequest] = {}
+        self._unstored: deque[AddRequest] = deque()
         self._generations = [0] * metadata.ensemble_size
         self._failed = 0
         self._banned: set[BookieId] = set()
@@ -177,6 +180,11 @@ class LedgerWriter:
         return EntryId(self._acks.last_add_pushed)
 
     @property
+    def length_bytes(self) -> int:
+        """The total size of the confirmed entries."""
+        return self._acks.confirmed_bytes
+
+    @property
     def pending_bytes(self) -> int:
         """The total size of the entries that are not confirmed yet."""
         return self._acks.pending_bytes
@@ -186,6 +194,11 @@ class LedgerWriter:
         """How many of the next entries can be a group in a striped ledger (R22)."""
         used = (self._acks.last_add_pushed + 1) % self._stripe_entries
         return min(self._stripe_entries - used, MAX_GROUP_ENTRIES)
+
+    @property
+    def first_targets(self) -> tuple[Target, ...]:
+        """The working bookies of the first write set."""
+        return self._targets[0]
 
     @property
     def ensemble(self) -> tuple[BookieId, ...]:
@@ -219,27 +232,34 @@ class LedgerWriter:
 
         Raises LedgerClosed unless the state is OPEN or CHANGING.
         """
-        if self.state is not WriterState.OPEN and self.state is not WriterState.CHANGING:
+        if self.state is not _OPEN and self.state is not WriterState.CHANGING:
             raise LedgerClosed(f"ledger {self.metadata.ledger_id} is {self.state.value}")
-        acks, count = self._acks, len(entries)
-        fits = not self.is_striped or count <= self.stripe_room
-        invariant(fits, "R22", "a group must end with its stripe")
+        acks = self._acks
+        if self.is_striped:
+            invariant(len(entries) <= self.stripe_room, "R22", "a group must end with its stripe")
         confirmed = EntryId(acks.last_add_confirmed)
-        entry_id = acks.push(sum(map(len, entries)), count)
+        entry_id = acks.push(sum(map(len, entries)), len(entries))
         request = AddRequest.of_entries(
             self.metadata.ledger_id, entry_id, confirmed, entries, self._is_state
         )
-        self._unstored[entry_id] = request
-        return SendAdd(
-            request, self._targets[entry_id // self._stripe_entries % acks.ensemble_size]
-        )
+        self._unstored.append(request)
+        stripe = entry_id // self._stripe_entries % acks.ensemble_size if self.is_striped else 0
+        return SendAdd(request, self._targets[stripe])
+
+    def add_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> Effects:
+        """Like `add_reply` with the status OK, for each of these bookies of an add."""
+        slots = 0
+        for slot, generation, bookie in send.targets:
+            if bookie in bookies and generation == self._generations[slot]:
+                slots |= 1 << slot
+        return self._advance() if self._acks.acknowledge(slots, send.request.entry_id) else NOTHING
 
     def add_reply(self, slot: int, generation: int, entry_id: int, status: Status) -> Effects:
         """Process a bookie's reply to an add, or UNKNOWN after a timeout or a lost connection."""
         if generation != self._generations[slot]:
             return NOTHING
         if status is Status.OK:
-            if self._acks.acknowledge(slot, entry_id):
+            if self._acks.acknowledge(1 << slot, entry_id):
                 return self._advance()
             return NOTHING
         if self.state is WriterState.STOPPED or self.state is WriterState.CLOSED:
@@ -268,12 +288,10 @@ class LedgerWriter:
         if confirmed == before:
             return NOTHING
         while before < confirmed:
-            stored = self._unstored.pop(before + 1)
-            self.length_bytes += stored.entry_bytes
-            before += stored.count
+            before += self._unstored.popleft().count
         complete = Complete(EntryId(confirmed))
         limit = self._slow_limit_bytes
-        if max(acks.behind_bytes) <= limit:
+        if sum(acks.behind_bytes) <= limit:  # faster than `max`
             return (complete,)
         effects: list[Effect] = [complete]
         for slot, behind in enumerate(acks.behind_bytes):
@@ -414,7 +432,8 @@ class LedgerWriter:
         replaced = {slot for slot, _ in change.replaced}
         # Resend even the entries that the other bookies are about to confirm, because the new
         # fragment says that the replacement has them.
-        for entry_id, request in self._unstored.items():
+        for request in self._unstored:
+            entry_id = request.entry_id
             targets = self._targets[entry_id // self._stripe_entries % self._acks.ensemble_size]
             again = tuple(target for target in targets if target.slot in replaced)
             if again:

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 
 from ledger.bookie_client import BookieClient
@@ -19,6 +19,7 @@ from ledger.health import BookieHealth
 from ledger.ledger_record import Conflict, LedgerRecords
 from ledger.limits import LedgerLimits
 from ledger.open_writers import OpenWriters
+from ledger.outbox import AddQueue, Outbox
 from ledger.overload import NEVER_REFUSED, HeldAdd, Overload
 from ledger.placement import Candidate
 from ledger.range_reader import RangeReader
@@ -36,7 +37,7 @@ from ledger.writer import (
 )
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import AlreadyClosed, EntryUnknown, LedgerError, LedgerNotFound, SessionExpired
-from magnetar.ids import EntryId, LedgerId
+from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 from metadata.bookies import BookieDirectory
@@ -67,6 +68,7 @@ class LedgerWriterHandle:
         clock: Clock,
         limits: LedgerLimits,
         writers: OpenWriters,
+        outbox: Outbox,
         *,
         allows_groups: bool = False,
     ) -> None:
@@ -80,11 +82,16 @@ class LedgerWriterHandle:
         self._writers = writers
         writers.by_id[self.ledger_id] = self
         self._client = client
+        self._outbox = outbox
+        self._queues: dict[tuple[Target, ...], AddQueue] = {}
+        self._targets = core.first_targets
+        self.queue = self._queue_for(self._targets)
+        """The queue of `_targets`, which are those of the last add."""
         self._records = records
         self._range_reader = range_reader
         self._health = health
         self._directory = directory
-        self._waiting: deque[tuple[EntryId, OnAdded]] = deque()
+        self._waiting: deque[tuple[int, OnAdded]] = deque()
         self._task: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._record_changed = False
@@ -193,7 +200,7 @@ class LedgerWriterHandle:
         if self._stopped is not None:
             raise self._stopped
         send = self._core.add(*entries)
-        self._waiting.append((EntryId(send.request.entry_id + len(entries) - 1), on_done))
+        self._waiting.append((send.request.entry_id + len(entries) - 1, on_done))
         self._send(send)
 
     async def add(self, body: Buffer) -> EntryId:
@@ -233,10 +240,30 @@ class LedgerWriterHandle:
     # -- effects -------------------------------------------------------------------------------
 
     def _send(self, send: SendAdd) -> None:
-        request, targets = send
-        add_nowait, on_reply = self._client.add_nowait, self._on_reply
-        for target in targets:
-            add_nowait(target.bookie, request, partial(on_reply, target, request, NEVER_REFUSED))
+        if send.targets is not self._targets:
+            self._targets = send.targets
+            self.queue = self._queue_for(send.targets)
+            self.queue.keep_order()
+        self._outbox.add(self.queue, self, send)
+
+    def _queue_for(self, targets: tuple[Target, ...]) -> AddQueue:
+        if (queue := self._queues.get(targets)) is None:
+            if len(self._queues) > self.metadata.ensemble_size:
+                self._queues.clear()
+            bookies = (target.bookie for target in targets)
+            queue = self._queues[targets] = self._outbox.queue_for(
+                bookies, self.metadata.ack_quorum
+            )
+        return queue
+
+    def on_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> None:
+        if effects := self._core.add_stored(send, bookies):
+            self._execute(effects)
+
+    def on_reply(self, send: SendAdd, bookie: BookieId, status: Status) -> None:
+        for target in send.targets:
+            if target.bookie == bookie:
+                self._on_reply(target, send.request, NEVER_REFUSED, status)
 
     def _on_reply(
         self, target: Target, request: AddRequest, deadline_s: float, status: Status
@@ -295,7 +322,7 @@ class LedgerWriterHandle:
         waiting = self._waiting
         while waiting and waiting[0][0] <= last_entry:
             entry_id, on_done = waiting.popleft()
-            on_done(entry_id)
+            on_done(EntryId(entry_id))
 
     def _stop(self, error: LedgerError) -> None:
         self._stopped = error

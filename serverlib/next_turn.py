@@ -27,5 +27,10 @@ class NextTurn:
             try:
                 callback()
             except Exception as error:
-                context = {"message": f"exception in callback {callback!r}", "exception": error}
-                asyncio.get_running_loop().call_exception_handler(context)
+                report_exception(error)
+
+
+def report_exception(error: Exception) -> None:
+    """Report a callback's exception as the event loop would, if the callback had been its own."""
+    context = {"message": "exception in a callback", "exception": error}
+    asyncio.get_running_loop().call_exception_handler(context)

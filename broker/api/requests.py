@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from broker.api.connection import Connection, TenantUse
@@ -27,6 +27,7 @@ from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
 from metadata.brokers import GRPC, HTTP
 from metadata.layouts import Layout
+from tenants.policies import TopicPolicies
 from tenants.roles import split_role
 
 REDRIVE_TIMEOUT_S = 30.0
@@ -400,6 +401,8 @@ class Receipt:
     """
     first_ordinal: int = field(default=-1, compare=False)
     """The ordinal of the batch's first message, or -1 for a duplicate or a delayed batch."""
+    request: Any = field(default=None, compare=False)
+    """What the handler has passed with the batch."""
 
 
 class Pace(NamedTuple):
@@ -476,6 +479,16 @@ class Access:
     """If true, the producer is refused while a quota would reject its batches."""
     is_unencrypted: bool = False
     """Whether the producer has declared that it does not encrypt its messages."""
+    stops_at_refusal: bool = False
+    """Whether a refused batch bars the session, because its client would send it again."""
+    is_strict: bool = False
+    """Whether batches are always deduplicated, and are never queued for the publish rate.
+
+    `strict_ids` relies on both. The caller waits for `rate_debt_s` instead. For the same reason,
+    the session is congested while it has `held` batches.
+    """
+    limits_payloads: Callable[[TopicPolicies], bool] = lambda _policies: True
+    """Returns whether a size limit below the default also applies before compression."""
 
 
 SHARED_ACCESS = Access()

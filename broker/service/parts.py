@@ -84,7 +84,8 @@ from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext, ForwardCounters
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.meters import MeterRegistry
-from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.publishing.host import TopicCounters
+from broker.topic.publishing.turn import PublishTurn
 from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
@@ -225,6 +226,7 @@ class BrokerParts:
             clock=clock,
             gate=self._gate,
             counters=self.counters,
+            turn=PublishTurn(clock, self._common_level),
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
             compaction=CompactionContext(limits, clock, self._common_level),

@@ -10,7 +10,8 @@ from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.dispatch.guard import DispatchGate
 from broker.topic.feature import FeatureTable
 from broker.topic.forwarding.forward_queue import ForwardContext
-from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.publishing.host import TopicCounters
+from broker.topic.publishing.turn import PublishTurn
 from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
@@ -26,6 +27,7 @@ class TopicContext:
     clock: Clock
     gate: DispatchGate
     counters: TopicCounters
+    turn: PublishTurn
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext

@@ -168,19 +168,19 @@ class FeatureTable:
 class TopicFeatures:
     """The features that one topic uses. It iterates over them in the order of their creation."""
 
-    __slots__ = ("_created", "_table", "_topic")
+    __slots__ = ("_table", "_topic", "created")
 
     def __init__(self, topic: Topic, table: FeatureTable) -> None:
         self._topic = topic
         self._table = table
-        self._created: tuple[TopicFeature, ...] = ()  # one may open another during a loop
+        self.created: tuple[TopicFeature, ...] = ()  # one may open another during a loop
 
     def __iter__(self) -> Iterator[TopicFeature]:
-        return iter(self._created)
+        return iter(self.created)
 
     def get(self, feature: type[Feature]) -> Feature | None:
         """Return the topic's instance of a feature, or None if it does not use the feature."""
-        for one in self._created:
+        for one in self.created:
             if isinstance(one, feature):
                 return one
         return None
@@ -190,7 +190,7 @@ class TopicFeatures:
         self._topic.refuse_if_closing()
         if (found := self.get(feature)) is None:
             found = cast(Feature, self._table.factories[feature](self._topic))
-            self._created += (found,)
+            self.created += (found,)
         return found
 
     def restore(self, record: FeatureRecord) -> None:
@@ -209,5 +209,5 @@ class TopicFeatures:
         for feature in self._table.factories:
             if feature.is_needed(self._topic):
                 self.open(feature)
-        for one in self._created:
+        for one in self.created:
             one.loaded()

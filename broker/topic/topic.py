@@ -7,7 +7,6 @@ this broker, rebuilds the topic from durable storage.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
@@ -164,7 +163,7 @@ class Topic:
             limits=limits,
             clock=clock,
             counters=counters,
-            level=context.level,
+            turn=context.turn,
         )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
@@ -177,6 +176,7 @@ class Topic:
         topic.
         """
         self._consumer_ids = 0
+        self._next_turn = context.turn.next
         self._notify_scheduled = False
         self._is_loaded = self._has_new_tenant_limits = False
         self.closing = False
@@ -356,10 +356,11 @@ class Topic:
             self.follow(self.resolved_policies, self.log.managed.policy)
 
     def messages_stored(self) -> None:
-        """Wake dispatch, expiry and replication, at most once per iteration of the event loop."""
+        """Wake dispatch, expiry and replication. Dispatch is woken once, in the next turn."""
         if not self._notify_scheduled:
-            self._notify_scheduled = True
-            asyncio.get_running_loop().call_soon(self.wake_dispatch)
+            if self.subscribing.served or self.fetcher or self.features.created:
+                self._notify_scheduled = True
+                self._next_turn.call(self.wake_dispatch)
             self.expiry_timer.check_soon()
             self.replication.messages_stored()
 
@@ -373,7 +374,7 @@ class Topic:
         Count the entry towards the next checkpoint, and wake waiting producers and replication.
         """
         self.state.entries_stored(1, size_bytes)
-        self.publishing.release_if_below_limit()
+        self.publishing.backpressure.release_if_below_limit()
         self.replication.messages_stored()
 
     async def write_checkpoint(self) -> None:

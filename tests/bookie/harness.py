@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 
 from bookie.limits import BookieLimits
 from bookie.storage import BookieStorage
-from ledger.add_frames import decode_add_records, encode_add_records
+from ledger.add_frames import AddList, decode_add_records, encode_add_records
 from ledger.wire import AddRequest, ReadLacReply, ReadLacRequest, ReadReply, ReadRequest, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import SystemClock
@@ -40,7 +40,7 @@ def request(
 
 
 def frame_of(adds: Sequence[AddRequest]) -> bytes:
-    return b"".join(encode_add_records(1, adds))
+    return b"".join(encode_add_records(1, [AddList(adds)]))
 
 
 class Harness:

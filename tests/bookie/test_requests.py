@@ -11,13 +11,17 @@ import pytest
 
 from bookie.log_files import file_name
 from bookie.scan import scan_file
-from ledger.add_frames import decode_add_records, encode_add_batch, encode_add_records
+from ledger.add_frames import AddList, decode_add_records, encode_add_batch, encode_add_records
 from ledger.wire import AddRequest, Status
 from tests.bookie.harness import LIMITS, frame_of, harness, request
 from tests.bookie.served import connect, serving
 from tests.broker.call_counts import calls_per_message, total
 
 OK = Status.OK
+
+
+def encode_records(request_id, adds):
+    return encode_add_records(request_id, [AddList(adds)])
 
 
 def group(first: int, count: int, ledger: int) -> AddRequest:
@@ -91,7 +95,7 @@ async def test_the_log_has_the_records_of_the_frame_unchanged() -> None:
         await it.add_all(adds)
 
         log = it.disk.files[file_name(it.storage.log.active_file_id)]
-        assert b"".join(encode_add_records(1, adds)[2:]) in log.content
+        assert b"".join(AddList(adds).parts) in log.content
         assert it.storage.counters.added_bytes == sum(len(one.body) for one in adds)
 
 
@@ -181,7 +185,7 @@ async def test_the_reply_the_metrics_and_the_debug_log_have_each_add(caplog) -> 
         client = await connect(server)
         adds = [group(0, 2, ledger=1), replace(request(0, ledger=2), digest=1), request(0)]
 
-        client.sender.send(*encode_add_records(5, adds))
+        client.sender.send(*encode_records(5, adds))
 
         await client.until("1")
         assert client.replies == {5: [OK, Status.BAD_REQUEST, OK]}
@@ -197,7 +201,7 @@ async def test_the_reply_the_metrics_and_the_debug_log_have_each_add(caplog) -> 
 
 @pytest.mark.parametrize(
     ("encode", "ledgers", "max_calls"),
-    [(encode_add_records, 100, 1.4), (encode_add_records, 1, 75), (encode_add_batch, 100, 8)],
+    [(encode_records, 100, 1.4), (encode_records, 1, 75), (encode_add_batch, 100, 8)],
 )
 async def test_calls_per_add(encode, ledgers, max_calls) -> None:
     """The calls include those for the index and for the eviction from the cache."""

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 from collections import defaultdict
 from functools import partial
+from itertools import count
 
 import pytest
 
+from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
+from tenants.policies import TopicPolicies
 from tests.broker.call_counts import calls_per_message, total
+from tests.broker.protocols.kafka import raw
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import connected
 from tests.features.cluster import client_of
-from tests.support.cluster import ClusterOnDisk
+from tests.sim.kafka import wire
+from tests.support.cluster import BOOKIES, ClusterOnDisk, InProcessCluster
 
 PRODUCERS = 40
+PARTITIONS = 30
 
 
 async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
@@ -24,7 +30,7 @@ async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
         calls = await calls_per_message([partial(one.send, bytes(1_000)) for one in producers])
 
     assert 10 < total(calls, "broker/") < 23
-    assert 0 < total(calls, "broker/topic/publishing/publishing.py:_count_and_release") < 0.5
+    assert 0 < total(calls, "broker/topic/publishing/appending.py:count") < 0.5
     assert 10 < total(calls, "client/magnetar/sending/") < 26
     assert total(calls, "client/magnetar/sending/producer.py:_write") < 0.5
 
@@ -45,6 +51,32 @@ async def test_many_producers_of_one_pulsar_connection():
     assert 10 < total(calls, "broker/", "client/magnetar/entry/") / PRODUCERS < 42
 
 
+async def test_kafka_requests_with_a_small_batch_for_each_of_many_partitions():
+    sequences = count(0, 4)
+
+    async def send_to_all() -> None:
+        numbering = {"producer_id": 7, "producer_epoch": 0, "base_sequence": next(sequences)}
+        batch = wire.batch(*[b"m"] * 4, **numbering)
+        parts = [ProducePartition(index, batch) for index in range(PARTITIONS)]
+        response = await client.call(ProduceRequest(topics=[ProduceTopic("t", parts)]))
+        assert not any(one.error for one in response.topics[0].partitions)
+
+    cluster = InProcessCluster(bookies=BOOKIES, policies=TopicPolicies())
+    async with (
+        cluster,
+        cluster.broker("b1", kafka_port=0) as node,
+        raw.connected(node.kafka_address) as client,
+    ):
+        await client.create("t", PARTITIONS)
+        calls = await calls_per_message([send_to_all])
+
+    of_the_client = total(calls, "broker/protocols/kafka/codec.py")
+    assert 5 < (total(calls, "broker/protocols/kafka/") - of_the_client) / PARTITIONS < 13
+    assert 20 < total(calls, "broker/topic/") / PARTITIONS < 36
+    assert 15 < total(calls, "ledger/") / PARTITIONS < 34
+    assert total(calls, "ledger/bookie_link.py:send_adds") < 2 * len(BOOKIES)
+
+
 @pytest.mark.parametrize(
     ("subscriptions", "is_shared", "max_calls"), [(1, True, 58), (10, False, 25)]
 )
@@ -59,7 +91,7 @@ async def test_deliveries_and_acknowledgements_of_pulsars_consumers(
 
         async def pass_through() -> None:
             for _ in range(PRODUCERS):
-                client.publish(bytes(1_000))
+                client.publish(bytes(100))  # few enough bytes to arrive in one read
             received = defaultdict(list)
             for _ in range(PRODUCERS * subscriptions):
                 _, delivery, _ = await client.next("deliver")

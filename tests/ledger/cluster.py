@@ -75,19 +75,24 @@ class Cluster:
         await self.repository.unregister(BookieId(name))
         await eventually(lambda: all(one.bookie_id != name for one in self.directory.all()))
 
-    async def create_topic(self) -> None:
-        await self.topics.create(TopicRecord(TOPIC))
+    async def create_topic(self, name: str = TOPIC) -> None:
+        await self.topics.create(TopicRecord(name))
 
     async def open_log(
-        self, broker: str = "b1", policy: LogPolicy | None = None, seed: int = 1
+        self,
+        broker: str = "b1",
+        policy: LogPolicy | None = None,
+        seed: int = 1,
+        topic: str = TOPIC,
+        store: LedgerStore | None = None,
     ) -> tuple[ManagedLog, list[LedgerError]]:
         fenced: list[LedgerError] = []
         log = await ManagedLog.open(
-            TOPIC,
+            topic,
             BrokerId(broker),
             f"{broker}-1",
             topics=self.topics,
-            ledgers=self.new_store(seed),
+            ledgers=store or self.new_store(seed),
             clock=SystemClock(),
             policy=policy or LogPolicy(Quorums(3, 3, 2)),
             on_fenced=fenced.append,

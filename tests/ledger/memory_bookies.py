@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from ledger.add_frames import AddList, OnStatuses, collect_statuses
 from ledger.wire import (
     AddRequest,
     ReadLacReply,
@@ -141,6 +142,12 @@ class MemoryBookies:
         if request.ledger_id in self.unreachable:
             return
         self._reply(bookie, lambda target: target.add(request), on_reply)
+
+    def add_all(self, bookie: BookieId, lists: Sequence[tuple[AddList, OnStatuses]]) -> None:
+        for adds, on_statuses in lists:
+            callbacks = collect_statuses(len(adds.requests), on_statuses)
+            for request, on_reply in zip(adds.requests, callbacks, strict=True):
+                self.add_nowait(bookie, request, on_reply)
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
         future: asyncio.Future[Status] = asyncio.get_running_loop().create_future()

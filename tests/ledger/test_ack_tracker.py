@@ -22,29 +22,29 @@ def tracker(entries: int = 0, sizes: Quorums | None = None) -> AckTracker:
 
 def test_an_entry_is_confirmed_by_its_ack_quorum() -> None:
     acks = tracker(1)
-    acks.acknowledge(0, 0)
+    acks.acknowledge(1 << 0, 0)
     assert acks.advance() == -1
-    acks.acknowledge(0, 0)
+    acks.acknowledge(1 << 0, 0)
     assert acks.advance() == -1, "the same bookie twice is one"
-    acks.acknowledge(2, 0)
+    acks.acknowledge(1 << 2, 0)
     assert acks.advance() == 0
 
 
 def test_confirmation_is_in_order() -> None:
     acks = tracker(2)
-    acks.acknowledge(0, 1)
-    acks.acknowledge(1, 1)
+    acks.acknowledge(1 << 0, 1)
+    acks.acknowledge(1 << 1, 1)
     assert acks.advance() == -1
-    acks.acknowledge(0, 0)
-    assert acks.acknowledge(1, 0)
+    acks.acknowledge(1 << 0, 0)
+    assert acks.acknowledge(1 << 1, 0)
     assert acks.advance() == 1
 
 
 def test_nothing_is_confirmed_while_frozen() -> None:
     acks = tracker(1)
     acks.frozen = True
-    acks.acknowledge(0, 0)
-    acks.acknowledge(1, 0)
+    acks.acknowledge(1 << 0, 0)
+    acks.acknowledge(1 << 1, 0)
     assert acks.advance() == -1
     acks.frozen = False
     assert acks.advance() == 0
@@ -52,22 +52,22 @@ def test_nothing_is_confirmed_while_frozen() -> None:
 
 def test_responses_from_outside_the_write_set_do_not_count() -> None:
     acks = tracker(1, Quorums(5, 3, 2))
-    acks.acknowledge(0, 0)
-    acks.acknowledge(4, 0)
+    acks.acknowledge(1 << 0, 0)
+    acks.acknowledge(1 << 4, 0)
     assert acks.advance() == -1
 
 
 def test_responses_of_a_replaced_bookie_are_dropped_above_the_lac() -> None:
     acks = tracker(2)
     for slot, entry in ((0, 0), (1, 0), (1, 1)):
-        acks.acknowledge(slot, entry)
+        acks.acknowledge(1 << slot, entry)
     acks.advance()
     acks.frozen = True
     acks.replace_slot(1)
     acks.frozen = False
-    acks.acknowledge(0, 1)
+    acks.acknowledge(1 << 0, 1)
     assert acks.advance() == 0
-    acks.acknowledge(1, 1)
+    acks.acknowledge(1 << 1, 1)
     assert acks.advance() == 1
 
 
@@ -79,11 +79,11 @@ def test_a_slot_is_replaced_only_while_frozen() -> None:
 def test_what_a_bookie_lacks_of_the_confirmed_is_counted() -> None:
     acks = tracker(3)
     for entry in range(3):
-        acks.acknowledge(0, entry)
-        acks.acknowledge(1, entry)
+        acks.acknowledge(1 << 0, entry)
+        acks.acknowledge(1 << 1, entry)
     acks.advance()
     assert acks.behind_bytes == [0, 0, 30]
-    acks.acknowledge(2, 1)
+    acks.acknowledge(1 << 2, 1)
     assert acks.behind_bytes == [0, 0, 20]
 
 
@@ -111,7 +111,7 @@ def test_it_agrees_with_a_naive_count(run: tuple[Quorums, list[tuple[str, int, i
             acks.push(7)
             answers.append(set())
         elif what == "ack" and entry < len(answers):
-            acks.acknowledge(slot, entry)
+            acks.acknowledge(1 << slot, entry)
             answers[entry].add(slot)
         elif what == "replace":
             acks.frozen = True

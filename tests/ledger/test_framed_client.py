@@ -283,7 +283,7 @@ def numbered_add(number: int, size: int = 1) -> AddRequest:
     ("features", "size", "frames"),
     [
         (handshake.FEATURES, 1_000, [Kind.ADD_RECORDS]),
-        (handshake.FEATURES, 100_000, [Kind.ADD_RECORDS] * 50),
+        (handshake.FEATURES, 100_000, [Kind.ADD_RECORDS] * 34),
         (OF_0_5_0, 1_000, [Kind.ADD_BATCH]),
         (handshake.STATE_ADDS, 1, [Kind.ADD] * 100),
     ],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -48,7 +49,9 @@ async def test_entries_of_one_turn_are_one_add(made) -> None:
     assert await read_all(log) == [b"first", *BODIES]
 
 
-async def test_entries_wait_only_while_groups_are_in_flight_and_their_own_is_not_full(made) -> None:
+async def test_entries_wait_only_while_a_request_is_in_flight_and_their_group_is_not_full(
+    made,
+) -> None:
     log, _ = await made.open_log()
     await append(log, b"first")
     made.bookies["k1"].held = made.bookies["k2"].held = True
@@ -56,10 +59,11 @@ async def test_entries_wait_only_while_groups_are_in_flight_and_their_own_is_not
     for one in BODIES:
         log.append(one, results)
         await asyncio.sleep(0)
-    assert counts(made) == [1, 1, 1]
+    assert counts(made) == [1, 1]
 
     log.append(bytes(MAX_GROUP_BYTES), results)
-    assert counts(made)[-2:] == [8, 1]
+    await asyncio.sleep(0)
+    assert counts(made)[-2:] == [9, 1]
     for _ in range(MAX_GROUP_ENTRIES + 1):
         log.append(b"", results)
     made.bookies["k1"].release()
@@ -69,40 +73,22 @@ async def test_entries_wait_only_while_groups_are_in_flight_and_their_own_is_not
     assert results.all == sorted(results.all)
 
 
-async def test_a_second_group_waits_until_it_is_as_large_as_the_one_in_flight(made) -> None:
-    log, _ = await made.open_log()
-    await append(log, b"first")
-    made.bookies["k1"].held = made.bookies["k2"].held = True
-    results = Results()
-    for one in BODIES[:4]:
-        log.append(one, results)
-
-    for one in BODIES[4:]:
-        await asyncio.sleep(0)
-        log.append(one, results)
-    await asyncio.sleep(0)
-
-    assert counts(made) == [1, 4, 4]
-    made.bookies["k1"].release()
-    await results.wait(10)
-    assert counts(made) == [1, 4, 4, 2]
-
-
 async def test_entries_with_one_callback_share_its_call_within_a_ledger(made) -> None:
     log, _ = await made.open_log(policy=LogPolicy(Quorums(3, 3, 2), max_ledger_entries=8))
     await append(log, b"first")
     calls = []
 
-    def stored(first, count) -> None:
-        calls.append((first.entry_id, count, log.last_confirmed.entry_id))
+    def stored(appends, last) -> None:
+        calls.append((last.entry_id, [one.body for one in appends], log.last_confirmed.entry_id))
 
-    log.append_all(BODIES[:2], stored)
-    log.append_all(BODIES[2:3], stored)
-    log.append(BODIES[3], lambda place: stored(place, "alone"))
-    log.append_all(BODIES[4:], stored)
+    for body in BODIES:
+        if body == BODIES[3]:
+            log.append(body, lambda place: stored([], place))
+        else:
+            log.submit(SimpleNamespace(body=body, on_done=stored))
     await eventually(lambda: len(calls) == 4)
 
-    assert calls == [(1, 3, 3), (4, "alone", 4), (5, 3, 7), (0, 3, 2)]
+    assert calls == [(3, BODIES[:3], 3), (4, [], 4), (7, BODIES[4:7], 7), (2, BODIES[7:], 2)]
     assert await read_all(log) == [b"first", *BODIES]
 
 

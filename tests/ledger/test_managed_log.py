@@ -257,7 +257,7 @@ async def test_an_empty_ledger_is_dropped_at_takeover() -> None:
         for name in made.names:
             made.bookies[name].held = True
         old.append(b"never stored", Results())
-        await eventually(lambda: len(old.record.ledgers) == 1)
+        await eventually(lambda: made.bookies.adds)
         empty = old.record.ledgers[0].ledger_id
         for name in made.names:
             made.bookies[name].held = False

@@ -203,7 +203,7 @@ def test_a_batch_of_adds_with_missing_or_extra_bytes_is_rejected() -> None:
 
 def records_frame() -> tuple[list[AddRequest], bytes]:
     adds = [*batch_frame()[0], AddRequest.of_entries(9, 3, 2, [b"ab", b"", b"c"])]
-    return adds, b"".join(add_frames.encode_add_records(9, adds))
+    return adds, b"".join(add_frames.encode_add_records(9, [add_frames.AddList(adds)]))
 
 
 def test_the_golden_frames_of_records_never_change() -> None:
@@ -265,7 +265,7 @@ def test_a_record_with_right_checksums_and_a_wrong_field_is_rejected(changed) ->
     def decode(kind=1, flags=0, count=2, entry=5, lac=4, body=body) -> None:
         digest = wire.entry_digest(7, entry, lac, body, count)
         fields = CHECKED_FIELDS.pack(kind, flags, count - 1, len(body), 7, entry, lac, digest)
-        start = add_frames.encode_add_records(1, [add()])[:2]
+        start = add_frames.encode_add_records(1, [add_frames.AddList([add()])])[:1]
         frame = b"".join([*start, fields, crc32c(fields).to_bytes(4), body])
         add_frames.decode_add_records(memoryview(frame))
 

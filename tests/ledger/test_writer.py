@@ -36,7 +36,7 @@ def test_an_add_goes_to_its_write_set_with_the_lac_of_the_moment() -> None:
     made.reply(1, 0)
     made.add(b"y")
     first, second = made.sent
-    assert [target.bookie for target in second.targets] == ["b", "c", "a"]
+    assert [target.bookie for target in second.targets] == ["a", "b", "c"]
     assert (first.request.last_add_confirmed, second.request.last_add_confirmed) == (-1, 0)
 
 
@@ -113,7 +113,7 @@ def test_with_no_replacement_the_fragment_is_marked_once_and_two_copies_do() -> 
     made.win()
     assert made.repair("a", "b") is None
     made.add(b"y")
-    assert [target.bookie for target in made.sent[-1].targets] == ["b", "a"]
+    assert [target.bookie for target in made.sent[-1].targets] == ["a", "b"]
 
 
 def test_the_same_bookie_come_back_gets_a_new_fragment_and_the_entries_again() -> None:
@@ -315,5 +315,5 @@ def test_a_bookie_missing_for_long_costs_no_memory() -> None:
         made.reply(1, entry)
     assert made.completed == 200
     acks = made.core._acks
-    assert (len(acks._late), len(acks._sizes)) == (0, 0)
+    assert (len(acks._missing), len(acks._sizes)) == (0, 0)
     assert acks.behind_bytes[2] == 201, "and yet it is known that copies are missing"

@@ -216,7 +216,9 @@ class ClientConnection:
         match message:
             case messages.Publish() if self._producer is not None:
                 has_budget = self._process.world.config.memory_budget_bytes
-                if self._unpublished or (has_budget and self._producer.congested):
+                if self._unpublished or (
+                    has_budget and self._producer.must_wait(_size_of(message))
+                ):
                     if not self._unpublished:
                         self._spawn(self._publish_waiting(self._producer))
                     self._unpublished.append(message)
@@ -249,7 +251,7 @@ class ClientConnection:
     async def _publish_waiting(self, producer: ProducerSession) -> None:
         try:
             while self._unpublished:
-                await producer.ready()
+                await producer.ready(_size_of(self._unpublished[0]))
                 for batch in self._unpublished.pop(0).batches:
                     producer.publish(batch)
         except MagnetarError as error:
@@ -402,3 +404,7 @@ class ClientConnection:
             self._consumer.connection_lost()
         if self._onward is not None:
             self._onward.close()
+
+
+def _size_of(message: messages.Publish) -> int:
+    return sum(map(len, message.batches))

@@ -146,8 +146,8 @@ CATALOG: tuple[Mutant, ...] = (
         "R6: acks of a replaced bookie above LAC count for its replacement",
         (
             "ledger/ack_tracker.py",
-            "            self._acked[entry_id] = acked & keep\n",
-            "            self._acked[entry_id] = acked\n",
+            "self._missing[entry_id] |= write_set & 1 << slot",
+            "pass",
         ),
         workload="log",
     ),
@@ -158,7 +158,7 @@ CATALOG: tuple[Mutant, ...] = (
             "ledger/writer.py",
             "            if again:\n                effects.append(SendAdd(request, again))\n",
             "            for target in again:\n"
-            "                self._acks.acknowledge(target.slot, entry_id)\n",
+            "                self._acks.acknowledge(1 << target.slot, entry_id)\n",
         ),
         workload="log",
     ),
@@ -374,6 +374,18 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "request_confirmed_by_any_status",
+        "R23: a refused add counts as stored if another add of its request is",
+        ("ledger/outbox.py", "statuses.count(_OK) == len(statuses)", "_OK in statuses"),
+        workload="cluster",
+    ),
+    _mutant(
+        "shared_reply_counts_for_all_bookies",
+        "R23: a reply that ledgers share also counts for the bookies that have not sent it",
+        ("ledger/writer.py", "if bookie in bookies and generation", "if generation"),
+        workload="log",
+    ),
+    _mutant(
         "request_stored_in_its_first_ledger",
         "R23: all adds of a request are taken for those of its first ledger",
         ("bookie/adds.py", "ledger = loaded(ledger_id)", "ledger = admitted"),
@@ -487,8 +499,8 @@ CATALOG: tuple[Mutant, ...] = (
         "M3: after a ledger failed its pending entries are added again in another order",
         (
             "ledger/chain.py",
-            "        self._send(writer, islice(",
-            "        self._pending.reverse()\n        self._send(writer, islice(",
+            "        self._unsent = [self._waiting.popleft()",
+            "        self._waiting.reverse()\n        self._unsent = [self._waiting.popleft()",
         ),
         workload="log",
     ),
@@ -578,12 +590,12 @@ CATALOG: tuple[Mutant, ...] = (
         "checkpoint_before_its_group",
         "I6: a checkpoint covers a group of entries, but lacks their sequence ids",
         (
-            "broker/topic/publishing/publishing.py",
-            "        self._state.entries_stored(len(entries), total_bytes)\n",
+            "broker/topic/publishing/appending.py",
+            "        self._state.entries_stored(len(entries), size_bytes)\n",
             "",
         ),
         (
-            "broker/topic/publishing/publishing.py",
+            "broker/topic/publishing/appending.py",
             "        remember = self._state.sources.stored\n",
             "        self._state.entries_stored(len(entries), 0)\n"
             "        remember = self._state.sources.stored\n",
@@ -1206,18 +1218,18 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_old_layout_accepted",
         "Z1: a partition stores batches that were routed by an earlier layout",
-        ("broker/topic/publishing/publishing.py", "if session.outdated:", "if False:"),
+        ("broker/topic/publishing/decisions.py", "if session.outdated:", "if False:"),
         workload="resize",
     ),
     _mutant(
         "resize_duplicate_refused",
         "Z1: a stored batch is refused when it is resent, and so routed again",
         (
-            "broker/topic/publishing/publishing.py",
+            "broker/topic/publishing/decisions.py",
             "        source = session.source\n",
             "        source = session.source\n"
-            "        if session.outdated and self._refuses(session, receipt):\n"
-            "            return\n",
+            "        if session.outdated and self._refuses(batch):\n"
+            "            return False\n",
         ),
         workload="resize",
     ),
@@ -1484,7 +1496,7 @@ CATALOG: tuple[Mutant, ...] = (
         "kafka_policy_stops_deduplication",
         "K1: an idempotent producer is deduplicated only if the policy is on",
         (
-            "broker/topic/publishing/publishing.py",
+            "broker/topic/publishing/decisions.py",
             "deduplication or session.is_strict)",
             "deduplication)",
         ),
@@ -1611,9 +1623,9 @@ CATALOG: tuple[Mutant, ...] = (
         "txn_batch_after_the_end",
         "X2: a batch of a transaction that has ended is appended as an ordinary one",
         (
-            "broker/topic/publishing/publishing.py",
-            "first + header.count)\n            return True\n",
-            "first + header.count)\n        if found is None or found.status is Status.OPEN:\n"
+            "broker/topic/publishing/decisions.py",
+            "first + batch.count)\n            return True\n",
+            "first + batch.count)\n        if found is None or found.status is Status.OPEN:\n"
             "            return True\n",
         ),
         workload="transactions",

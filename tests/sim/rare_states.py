@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from ledger.add_frames import AddList, OnStatuses
 from ledger.bookie_client import BookieClient
 from ledger.wire import (
     NEGATIVES,
@@ -176,16 +177,27 @@ class RecordingClient:
     def add_nowait(
         self, bookie: BookieId, request: AddRequest, on_reply: Callable[[Status], None]
     ) -> None:
-        rare, host = self._rare, self._host
-        rare.add_sent(host, bookie, request)
-        for one in request.singles():
-            self._world.on_add(host, one)
+        replied = self._recorded(bookie, [request], lambda statuses: on_reply(*statuses))
+        self._inner.add_nowait(bookie, request, lambda status: replied([status]))
 
-        def replied(status: Status) -> None:
-            rare.add_done(host, bookie, request, status)
-            on_reply(status)
+    def add_all(self, bookie: BookieId, lists: Sequence[tuple[AddList, OnStatuses]]) -> None:
+        recorded = [(adds, self._recorded(bookie, adds.requests, done)) for adds, done in lists]
+        self._inner.add_all(bookie, recorded)
 
-        self._inner.add_nowait(bookie, request, replied)
+    def _recorded(
+        self, bookie: BookieId, requests: list[AddRequest], on_statuses: OnStatuses
+    ) -> OnStatuses:
+        for request in requests:
+            self._rare.add_sent(self._host, bookie, request)
+            for one in request.singles():
+                self._world.on_add(self._host, one)
+
+        def replied(statuses: Sequence[Status]) -> None:
+            for request, status in zip(requests, statuses, strict=True):
+                self._rare.add_done(self._host, bookie, request, status)
+            on_statuses(statuses)
+
+        return replied
 
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
         self._rare.add_sent(self._host, bookie, request)

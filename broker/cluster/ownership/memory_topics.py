@@ -23,7 +23,7 @@ from broker.topic.log.memory_log import MemoryLog
 from broker.topic.log.tail_cache import TailCache
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.budget import BrokerMemory
-from broker.topic.publishing.publishing import TopicCounters
+from broker.topic.publishing.host import TopicCounters
 from broker.topic.retention.memory_keeper import MemoryBudget, MemoryKeeper
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy

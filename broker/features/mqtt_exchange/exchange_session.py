@@ -76,8 +76,9 @@ class ExchangeSession:
             )
         if first_sequence_id <= producer.session.last_sequence_id:
             return False
-        while producer.session.congested:
-            await producer.session.ready()
+        max_bytes = producer.session.max_message_size_bytes
+        while producer.session.must_wait(max_bytes):
+            await producer.session.ready(max_bytes)
         if topic.standby:
             raise InvalidArgument(f"{topic.name}: {topic.standby}")
         now_ms = context.clock.wall_ms()

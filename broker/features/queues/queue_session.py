@@ -171,10 +171,9 @@ class QueueSession:
 
     async def _store(self, producer: OwnProducer, batch: bytes) -> MagnetarError | None:
         host = self._queue.host
-        producer.session.next_bytes = len(batch)
         while True:
-            while producer.session.congested or self._queue.is_sealed:
-                await producer.session.ready()
+            while producer.session.must_wait(len(batch)) or self._queue.is_sealed:
+                await producer.session.ready(len(batch))
                 await self._queue.until_unsealed()
             if host.standby:
                 return InvalidArgument(f"{host.name}: {host.standby}")

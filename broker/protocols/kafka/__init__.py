@@ -5,7 +5,7 @@ The codec, without I/O:
 - `codec`: encodes and decodes messages by their type annotations.
 - `messages`: the requests and responses.
 - `apis`: the supported APIs and versions, and the frames of their requests and responses.
-- `single_batch`: a faster codec for Produce with one partition.
+- `produce_codec`: a faster codec for Produce.
 - `config_values`: the types and defaults of the configs, and the parsing of their values.
 - `recompression`: gives a batch the compression of its topic.
 - `inbound`: checks a producer's batch, and turns it into the batch of an entry.

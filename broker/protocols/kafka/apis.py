@@ -11,7 +11,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
-from broker.protocols.kafka import single_batch
+from broker.protocols.kafka import produce_codec
 from broker.protocols.kafka.codec import Parts, Reader, decode, encode
 from broker.protocols.kafka.messages import (
     acls,
@@ -205,8 +205,8 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
     except (IndexError, struct.error):
         raise InvalidFrame("invalid request: its header is truncated") from None
     request = None
-    if api is PRODUCE and version == single_batch.VERSION:
-        request = single_batch.decode_request(frame, reader.at)
+    if api is PRODUCE and version == produce_codec.VERSION:
+        request = produce_codec.decode_request(frame, reader.at)
     return header, request or decode(api.request, version, is_flexible, reader)
 
 
@@ -214,8 +214,8 @@ def response_frame(header: Header, response: object) -> bytes:
     """Encode the response to the request with this header, including its size."""
     if (
         isinstance(response, records.ProduceResponse)
-        and header.version == single_batch.VERSION
-        and (body := single_batch.encode_response(response))
+        and header.version == produce_codec.VERSION
+        and (body := produce_codec.encode_response(response))
     ):
         size_bytes = FLEXIBLE_RESPONSE_HEADER.size - SIZE.size + len(body)
         return FLEXIBLE_RESPONSE_HEADER.pack(size_bytes, header.correlation_id) + body

@@ -104,6 +104,8 @@ class KafkaConnection(asyncio.Protocol):
         self._is_lost = self._is_write_paused = self._must_finish = False
         self._awaits_request = False
         """Whether the task waits for the start of the next request."""
+        self._begun: Pending | None = None
+        """A Produce request that was begun as it arrived, and that the task must finish."""
         self._small_bytes = min(self._limits.max_request_bytes, SMALL_REQUEST_BYTES)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -127,7 +129,7 @@ class KafkaConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
-        if self._awaits_request and not self._received and self._produce_at_once(data):
+        if self._awaits_request and not self._received and self._begin_produce(data):
             return
         memory = self._context.broker.memory
         ahead_bytes = (
@@ -138,8 +140,8 @@ class KafkaConnection(asyncio.Protocol):
         if self._received.add(data, ahead_bytes):
             self._changed.wake()
 
-    def _produce_at_once(self, data: bytes) -> bool:
-        """Handle data that is one small Produce request, unless it needs the task."""
+    def _begin_produce(self, data: bytes) -> bool:
+        """Take data that is one small Produce request. The task is woken only if it must wait."""
         if len(data) - SIZE.size > self._small_bytes:
             return False
         frame = bytes(data[SIZE.size :])
@@ -152,13 +154,16 @@ class KafkaConnection(asyncio.Protocol):
             header, request = parse_request(frame)
         except FAILURES:
             return False
-        if header.client_id != self._client.header.client_id:
+        if header.client_id != self._client.header.client_id or not request.acks:
             return False
-        if (pending := self._producers.produce_at_once(request)) is None:
-            return False
+        pending = self._producers.begin(request)
         self._idle.restart()
         self._responses.append((header, pending))
-        if not pending.missing:
+        if pending.unsubmitted:
+            self._begun = pending
+            self._awaits_request = False
+            self._changed.wake()
+        elif not pending.missing:
             self._respond()
         return True
 
@@ -281,12 +286,8 @@ class KafkaConnection(asyncio.Protocol):
             raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
 
     async def _next_frame(self) -> bytes | LargeRequest:
-        if len(self._received) < SIZE.size and self._may_continue():
-            self._awaits_request = True
-            try:
-                await self._receive(SIZE.size)
-            finally:
-                self._awaits_request = False
+        while len(self._received) < SIZE.size and self._may_continue():
+            await self._await_request()
         if not self._may_continue():
             self._idle.restart()
             while not self._may_continue():
@@ -314,6 +315,23 @@ class KafkaConnection(asyncio.Protocol):
             frame = bytes(view[SIZE.size : end])
         del self._received[:end]
         return frame
+
+    async def _await_request(self) -> None:
+        """Wait for the start of a request, or finish one that `_begin_produce` has left."""
+        self._received.want(SIZE.size)
+        self._idle.restart()
+        self._awaits_request = True
+        try:
+            while len(self._received) < SIZE.size and self._begun is None:
+                await self._wait()
+        finally:
+            self._awaits_request = False
+        if (begun := self._begun) is not None:
+            self._begun = None
+            self._must_finish = False
+            await self._producers.finish(begun)
+            self._must_finish = True
+            self._respond()
 
     async def _reserve(self, size_bytes: int) -> None:
         request = self._request

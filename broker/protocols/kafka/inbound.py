@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
 from crc32c import crc32c
 
@@ -20,7 +21,8 @@ NO_TIMESTAMP: Final = -1
 _KAFKA: Final = int(WireProtocol.KAFKA)
 
 
-class Inbound(NamedTuple):
+@dataclass(slots=True)
+class Inbound:
     """A producer's batch whose records have been checked."""
 
     batch: bytes | memoryview
@@ -56,7 +58,7 @@ def check_header(batch: bytes | memoryview) -> kafka.BatchHeader:
         raise InvalidFrame("a producer cannot send control batches")
     if header.attributes & kafka.TRANSACTIONAL and header.producer_id < 0:
         raise InvalidFrame("invalid Kafka batch: it is transactional, but has no producer id")
-    if header.producer_id >= 0 and min(header.producer_epoch, header.base_sequence) < 0:
+    if header.producer_id >= 0 and (header.producer_epoch < 0 or header.base_sequence < 0):
         raise InvalidFrame("invalid Kafka batch: it has a producer id, but no epoch or sequence")
     return header
 
@@ -68,7 +70,8 @@ def check_records(
 
     Raises ChecksumMismatch, InvalidFrame, MessageTooLarge or Refusal.
     """
-    check_size(len(batch), rules)
+    if len(batch) > rules.max_bytes:
+        check_size(len(batch), rules)
     if crc32c(batch[kafka.CHECKED_FROM :]) != header.checksum:
         raise ChecksumMismatch("a batch was damaged in transit; send it again")
     try:
@@ -93,7 +96,9 @@ def check_records(
     if is_stale or attributes != header.attributes:
         stamped = header._replace(attributes=attributes, max_timestamp_ms=latest_ms)
         stored = memoryview(kafka.encode(stamped, batch[kafka.HEADER.size :]))
-    return Inbound(stored, header.records, min(max(0, latest_ms), kafka.MAX_TIMESTAMP_MS), content)
+    if not 0 <= latest_ms <= kafka.MAX_TIMESTAMP_MS:
+        latest_ms = 0 if latest_ms < 0 else kafka.MAX_TIMESTAMP_MS
+    return Inbound(stored, header.records, latest_ms, content)
 
 
 def check_size(size_bytes: int, rules: ProduceRules) -> None:

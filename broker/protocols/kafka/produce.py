@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from broker.access.rules import PRODUCE, Resource
+from broker.api.connection import TenantUse
 from broker.api.refusal import Refusal
 from broker.api.requests import Access, Receipt
 from broker.api.transactions import ProducerEpoch, TransactionInfo
@@ -27,11 +27,12 @@ from broker.protocols.kafka.large_requests import SkippedBatch
 from broker.protocols.kafka.messages.records import (
     ProducedPartition,
     ProducedTopic,
+    ProducePartition,
     ProduceRequest,
     ProduceResponse,
 )
 from broker.protocols.kafka.recompression import recompressed
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer_session import ProducerSession, Sources
 from broker.topic.publishing.strict_ids import (
     EPOCH_UNIT,
     WRAP,
@@ -42,7 +43,7 @@ from broker.topic.publishing.strict_ids import (
 )
 from magnetar.concurrency.timeouts import timeout_after, timeout_at
 from magnetar.entry import EntryHeader, with_transaction
-from magnetar.entry.kafka import COMPRESSION, TRANSACTIONAL, BatchHeader, records_of
+from magnetar.entry.kafka import TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -53,6 +54,7 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import yield_to_loop
 from serverlib.runtime.log_throttle import LogThrottle
+from tenants.policies import TopicPolicies
 
 NAME_PREFIX: Final = "~kafka-"
 MAX_HOLD_S: Final = 2.0
@@ -65,43 +67,56 @@ IDLE_S: Final = 60.0
 NOT_OPEN: Final = 1
 """An id that no transaction has. The topic refuses its batches."""
 
-_ACCESS: Final = Access(has_generated_name=True, at_leader=True)
+_ACCESS: Final = Access(
+    has_generated_name=True,
+    at_leader=True,
+    is_strict=True,
+    limits_payloads=lambda policies: not produce_rules(policies).has_own_max,
+)
+_NO_CONTENT: Final = memoryview(b"")
 _log = logging.getLogger(__name__)
 _refusals = LogThrottle()
 
 
-class Key(NamedTuple):
-    """Identifies a producer session. `producer_id` is -1 for a producer without one."""
-
-    topic: str
-    partition: int
-    producer_id: int
+Key = tuple[str, int, int]
+"""A topic, a partition, and a producer id or -1. It identifies a producer session."""
 
 
 class Pending:
-    """A response that waits for receipts.
+    """A request whose response waits for receipts.
 
-    `missing` counts them, plus one until all batches of the request are submitted.
+    `missing` counts them, plus one while some batches are `unsubmitted`.
     """
 
-    __slots__ = ("missing", "response")
+    __slots__ = ("acks", "missing", "response", "transactional_id", "unsubmitted")
 
-    def __init__(self, response: ProduceResponse) -> None:
-        self.response = response
+    def __init__(self, request: ProduceRequest) -> None:
+        self.acks = request.acks
+        self.transactional_id = request.transactional_id
+        self.response = ProduceResponse()
+        self.unsubmitted: list[Batch] = []
+        """The first batch that has to wait, and all after it."""
         self.missing = 1
 
 
-class Batch(NamedTuple):
-    """One partition's batch of a produce request, with its part of the response."""
+class Batch(ProducedPartition):
+    """One partition's batch of a produce request, and its part of the response."""
 
-    key: Key
-    header: BatchHeader
-    content: memoryview
-    result: ProducedPartition
-    pending: Pending
-    transactional_id: str | None = None
-    """The one that the request names, and that the client may use."""
-    has_delays: bool = False
+    __slots__ = ("content", "has_delays", "header", "key", "pending")
+
+    def __init__(
+        self, key: Key, header: BatchHeader, content: memoryview, pending: Pending
+    ) -> None:
+        self.key = key
+        self.header = header
+        self.content = content
+        self.pending = pending
+        self.has_delays = False
+        self.index = key[1]
+        self.error = 0
+        self.base_offset = self.append_time_ms = self.start_offset = -1
+        self.record_errors = ()
+        self.message = None
 
 
 class Producers:
@@ -121,10 +136,80 @@ class Producers:
 
     async def produce(self, request: ProduceRequest) -> Pending | None:
         """Submit the batches. Without acks, there is no response, and a failure is raised."""
-        pending = Pending(response := ProduceResponse())
-        batches = self._batches(request, pending)
-        if request.transactional_id is not None:
-            batches = await self._permitted(request.transactional_id, batches)
+        pending = self.begin(request)
+        if pending.unsubmitted:
+            await self.finish(pending)
+        await self._yield_if_due()
+        if request.acks:
+            return pending
+        results = [one for topic in pending.response.topics for one in topic.partitions]
+        for result in results:  # the client may disconnect now, which would drop held batches
+            producer = self.open.get(result.key) if isinstance(result, Batch) else None
+            if producer is not None and producer.session.held:
+                with suppress(*FAILURES):
+                    async with timeout_after(MAX_HOLD_S):
+                        await producer.session.ready()
+        for result in results:
+            if result.error:  # closing the connection makes the client refresh its metadata
+                raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
+        return None
+
+    def begin(self, request: ProduceRequest) -> Pending:
+        """Submit the batches in one pass, up to the first that must wait for `finish`."""
+        broker = self.client.broker
+        pending = Pending(request)
+        may_submit = request.transactional_id is None and broker.memory.writes.is_low()
+        room_bytes = TURN_BYTES if may_submit else 0
+        now_ms = broker.clock.wall_ms()
+        topics = []
+        for topic in request.topics:
+            results: list[ProducedPartition] = []
+            topics.append(ProducedTopic(topic.name, results))
+            for part in topic.partitions:
+                results.append(batch := self._batch_of(topic.name, part, pending))
+                if type(batch) is not Batch or batch.error:
+                    continue
+                producer = self.open.get(batch.key)
+                if producer is None or room_bytes <= 0 or producer.must_wait(batch):
+                    pending.unsubmitted.append(batch)
+                    room_bytes = 0
+                    continue
+                try:
+                    checked = check_records(batch.content, batch.header, producer.rules, now_ms)
+                    room_bytes -= len(checked.content)
+                    self._publish(batch, producer, checked, now_ms)
+                except FAILURES as error:
+                    self.fail(batch, error)
+                    room_bytes = 0  # it may have been decompressed before it was refused
+                    self._unyielded_bytes += TURN_BYTES
+        pending.response.topics = topics
+        if not pending.unsubmitted:
+            pending.missing -= 1
+        return pending
+
+    def _batch_of(self, topic: str, part: ProducePartition, pending: Pending) -> ProducedPartition:
+        """Return a partition's `Batch`, or only an error if it has no valid header."""
+        if type(cut := part.records) is SkippedBatch:
+            key = topic, part.index, max(cut.header.producer_id, -1)
+            self.fail(skipped := Batch(key, cut.header, memoryview(cut), pending), cut.error)
+            return skipped
+        try:
+            if not -1 <= pending.acks <= 1:
+                raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
+            header = check_header(content := memoryview(part.records or b""))
+        except MagnetarError as error:
+            code, message = described(error, WRITING)
+            return ProducedPartition(part.index, code, message=message)
+        producer_id = header.producer_id
+        key = topic, part.index, producer_id if producer_id >= 0 else -1
+        return Batch(key, header, content, pending)
+
+    async def finish(self, pending: Pending) -> None:
+        """Wait for what the `unsubmitted` batches need, and submit them."""
+        batches = pending.unsubmitted
+        pending.unsubmitted = []
+        if pending.transactional_id is not None:
+            batches = await self._permitted(pending.transactional_id, batches)
         missing = [one.key for one in batches if one.key not in self.open]
         opened = await concurrently(missing, self._open) if missing else {}
         throttle_s = self._debt_s(batches)
@@ -133,6 +218,7 @@ class Producers:
         if not self.client.broker.memory.writes.is_low():
             await self._wait_for_memory(batches)
         deadline_s = asyncio.get_running_loop().time() + MAX_HOLD_S
+        await self._yield_if_due()
         for batch in batches:
             try:
                 if isinstance(error := opened.get(batch.key), Exception):
@@ -141,49 +227,14 @@ class Producers:
             except FAILURES as error:
                 self.fail(batch, error)
                 await yield_to_loop()  # it may have been decompressed before it was refused
-        response.throttle_ms = int(min(self._debt_s(batches), MAX_THROTTLE_S) * 1000)
+            await self._yield_if_due()
+        pending.response.throttle_ms = int(min(self._debt_s(batches), MAX_THROTTLE_S) * 1000)
         pending.missing -= 1
-        if request.acks:
-            return pending
-        for batch in batches:  # the client may disconnect now, which would drop held batches
-            if (producer := self.open.get(batch.key)) is not None and producer.session.held:
-                with suppress(*FAILURES):
-                    async with timeout_after(MAX_HOLD_S):
-                        await producer.session.ready()
-        for result in (one for topic in response.topics for one in topic.partitions):
-            if result.error:  # closing the connection makes the client refresh its metadata
-                raise ConnectionFailed(f"a batch with acks=0 failed: {result.message}")
-        return None
 
-    def produce_at_once(self, request: ProduceRequest) -> Pending | None:
-        """Submit a small request's batches. If `produce` might wait for one, only return None."""
-        broker = self.client.broker
-        is_plain = request.acks and request.transactional_id is None
-        if not is_plain or not broker.memory.writes.is_low():
-            return None
-        pending = Pending(ProduceResponse())
-        ready: dict[Producer, tuple[Batch, ProduceRules]] = {}
-        for batch in self._batches(request, pending):
-            producer = self.open.get(batch.key)
-            if producer is None or batch.header.attributes & (COMPRESSION | TRANSACTIONAL):
-                return None
-            session = producer.session
-            rules = produce_rules(session.policies)
-            if rules.compression or session.closed or session.is_limited:
-                return None
-            if producer in ready:  # its first batch may make the second one wait
-                return None
-            ready[producer] = batch, rules
-        now_ms = broker.clock.wall_ms()
-        for producer, (batch, rules) in ready.items():
-            producer.is_idle = False
-            try:
-                checked = check_records(batch.content, batch.header, rules, now_ms)
-                self._publish(batch, producer, checked, rules, now_ms)
-            except FAILURES as error:
-                self.fail(batch, error)
-        pending.missing -= 1
-        return pending
+    async def _yield_if_due(self) -> None:
+        if self._unyielded_bytes > TURN_BYTES:
+            self._unyielded_bytes = 0
+            await yield_to_loop()
 
     async def _wait_for_memory(self, batches: list[Batch]) -> None:
         """Take one turn for the whole request, which may have hundreds of partitions."""
@@ -196,32 +247,6 @@ class Producers:
         )
         if not is_small:
             await writes.wait_for_turn(tenant, self.client.connection.id)
-
-    def _batches(self, request: ProduceRequest, pending: Pending) -> list[Batch]:
-        """Give each partition its part of the response, and return the batches that look valid."""
-        batches, topics = [], []
-        for topic in request.topics:
-            results: list[ProducedPartition] = []
-            topics.append(ProducedTopic(topic.name, results))
-            for part in topic.partitions:
-                results.append(result := ProducedPartition(part.index))
-                if isinstance(cut := part.records, SkippedBatch):
-                    key = Key(topic.name, part.index, max(cut.header.producer_id, -1))
-                    self.fail(Batch(key, cut.header, memoryview(cut), result, pending), cut.error)
-                    continue
-                try:
-                    if request.acks not in (-1, 0, 1):
-                        raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
-                    header = check_header(content := memoryview(part.records or b""))
-                except MagnetarError as error:
-                    result.error, result.message = described(error, WRITING)
-                else:
-                    key = Key(topic.name, part.index, max(header.producer_id, -1))
-                    batches.append(
-                        Batch(key, header, content, result, pending, request.transactional_id)
-                    )
-        pending.response.topics = topics
-        return batches
 
     async def _permitted(self, transactional_id: str, batches: list[Batch]) -> list[Batch]:
         """Return the batches, or fail them all if the client may not use the transactional id."""
@@ -254,11 +279,11 @@ class Producers:
                 f"limit of partitions reached ({client.limits.max_partitions:,} per connection;"
                 " setting kafka.max_partitions)"
             )
-        await broker.permit(
-            client.principal, PRODUCE, Resource.of(name := client.name_of(key.topic))
-        )
-        topic = (await client.describe_authorized(name)).partition(key.partition).full
-        suffix = key.producer_id if key.producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
+        name = client.name_of(key[0])
+        _, partition, producer_id = key
+        await broker.permit(client.principal, PRODUCE, Resource.of(name))
+        topic = (await client.describe_authorized(name)).partition(partition).full
+        suffix = producer_id if producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
         producer = Producer(self, key)
         try:
             producer.session = await broker.open_producer(
@@ -274,7 +299,9 @@ class Producers:
             client.credentials.forget(producer)
             raise
         if not producer.session.closed:
-            producer.session.is_strict, self.open[key] = True, producer
+            producer.follow_policies()
+            producer.traffic = client.traffic
+            self.open[key] = producer
         if not self._closes_idle:
             self._closes_idle = True
             client.spawn(self._close_idle())
@@ -284,8 +311,7 @@ class Producers:
             raise NotOwner("the partition's session has ended; send the batch again")
         session, header = producer.session, batch.header
         producer.is_idle = False
-        session.has_turn = True  # the request has waited for the memory budget as a whole
-        if is_congested := session.congested:
+        if is_congested := session.congested:  # the request has waited for memory as a whole
             with suppress(TimeoutError):
                 async with timeout_at(deadline_s):
                     await session.ready()
@@ -296,53 +322,58 @@ class Producers:
                 f"{session.topic} cannot accept a batch now: its bookies are slow, or it has"
                 " reached a quota or rate limit; try again",
             )
-        rules, now_ms = produce_rules(session.policies), self.client.broker.clock.wall_ms()
+        producer.follow_policies()
+        rules = producer.rules
+        now_ms = self.client.broker.clock.wall_ms()
         checked = check_records(batch.content, header, rules, now_ms)
         if rules.compression:
             checked = await recompressed(checked, rules)
         # The producer id selects the transaction, whichever transactional id the request names.
         joined = _open_transaction(batch, session)
-        if joined is not None and joined.transactional_id != batch.transactional_id:
+        if joined is not None and joined.transactional_id != batch.pending.transactional_id:
             await self._permit(joined.transactional_id)
-        self._publish(batch, producer, checked, rules, now_ms)
-        self._unyielded_bytes += len(checked.content)
-        if self._unyielded_bytes > TURN_BYTES:
-            self._unyielded_bytes = 0
-            await yield_to_loop()
+        self._publish(batch, producer, checked, now_ms)
 
-    def _publish(
-        self, batch: Batch, producer: Producer, checked: Inbound, rules: ProduceRules, now_ms: int
-    ) -> None:
+    def _publish(self, batch: Batch, producer: Producer, checked: Inbound, now_ms: int) -> None:
         session = producer.session
         header = batch.header
-        append_time_ms = now_ms if rules.has_append_times else None
-        session.limits_payloads = not rules.has_own_max
-        parts: list[tuple[bytes, EntryHeader | None]] = []
-        if delays.applies(session, header):
+        sources = session.sources
+        append_time_ms = now_ms if producer.rules.has_append_times else None
+        parts: Sequence[tuple[bytes, EntryHeader | None]] = ()
+        may_have_delays = producer.policies.kafka_delay_headers or len(sources) > 1
+        if may_have_delays and delays.applies(session, header):
             records = records_of(checked.content, header)
-            ids_of = partial(self._sequence_ids, batch, session)
+            ids_of = partial(self._sequence_ids, batch, session, sources)
             split = delays.split(session, header, records, now_ms, append_time_ms, ids_of)
             parts = [(part, None) for part in split]
-        if parts:
-            batch = batch._replace(has_delays=True)
-        else:
+            batch.has_delays = bool(parts)
+        if not parts:
             ids = None
             if header.producer_id >= 0:
-                ids = self._sequence_ids(batch, session, 0, header.records)
-            parts = [checked.encode(session.source.name, ids)]
+                ids = self._sequence_ids(batch, session, sources, 0, header.records)
+            parts = (checked.encode(session.source.name, ids),)
         if header.attributes & TRANSACTIONAL:
             parts = [(with_transaction(parts[0][0], _transaction_of(batch, session)), None)]
         for part, entry_header in parts:
-            if not producer.publish(batch, part, entry_header):
+            if not session.publish(part, entry_header, batch):
                 raise NotOwner(f"{session.topic} is moving; send the batch again")
-        batch.result.append_time_ms = append_time_ms or -1
-        self.client.traffic.count_in(header.records, len(batch.content))
+            batch.pending.missing += 1
+        batch.append_time_ms = append_time_ms or -1
+        producer.is_idle = False
+        producer.traffic.count_in(header.records, len(batch.content))
+        self._unyielded_bytes += len(checked.content)
+        batch.content = _NO_CONTENT  # a view would keep the whole request in memory
 
     def _sequence_ids(
-        self, batch: Batch, session: ProducerSession, index: int, count: int
+        self,
+        batch: Batch,
+        session: ProducerSession,
+        sources: Sources,
+        index: int,
+        count: int,
     ) -> tuple[int, int]:
         epoch, first = batch.header.producer_epoch, (batch.header.base_sequence + index) % WRAP
-        last = last_pushed(sources := session.sources)
+        last = last_pushed(sources)
         if 0 <= last == epoch * EPOCH_UNIT + first - 1:
             return last + 1, last + count
         # The topic lets an unknown producer begin anywhere, but not ahead of a batch that failed.
@@ -369,19 +400,20 @@ class Producers:
 
     def stored(self, batch: Batch, offset: int) -> None:
         """Put a stored batch's offset into its response."""
-        batch.result.base_offset = offset
-        self._unstored.pop(batch.key, None)
+        batch.base_offset = offset
+        if self._unstored:
+            self._unstored.pop(batch.key, None)
 
     def fail(self, batch: Batch, error: Exception) -> None:
         """Put an error into a batch's response, and remember that its sequence is not stored."""
-        result = batch.result
-        result.append_time_ms = -1
-        result.error, result.message = described(error, WRITING)
+        batch.append_time_ms = -1
+        batch.content = _NO_CONTENT
+        batch.error, batch.message = described(error, WRITING)
         self._lowest_unstored(batch)
         address = self.client.address
-        is_final = result.error in (Code.POLICY_VIOLATION, Code.INVALID_RECORD)
+        is_final = batch.error in (Code.POLICY_VIOLATION, Code.INVALID_RECORD)
         if is_final and _refusals.should_log(address.host):  # old versions carry no message
-            _log.warning("refused a batch of Kafka client %s: %s", address, result.message)
+            _log.warning("refused a batch of Kafka client %s: %s", address, batch.message)
 
     async def _close_idle(self) -> None:
         while True:
@@ -438,28 +470,33 @@ class Producer:
     """One producer's session on one partition."""
 
     session: ProducerSession
+    policies: TopicPolicies
+    rules: ProduceRules
+    traffic: TenantUse
 
     def __init__(self, producers: Producers, key: Key) -> None:
         self._producers = producers
         self._key = key
-        self._published: deque[Batch] = deque()
         self.is_idle = False
 
-    def publish(self, batch: Batch, encoded: bytes, header: EntryHeader | None) -> bool:
-        """Submit a batch, and return whether it will get a receipt."""
-        receipts = self.session.receipts
-        before = len(receipts)
-        self.session.publish(encoded, header)
-        if len(receipts) == before:
-            return False
-        self._published.append(batch)
-        batch.pending.missing += 1
-        return True
+    def follow_policies(self) -> None:
+        """Bring `policies` and `rules` up to date."""
+        self.policies = self.session.policies
+        self.rules = produce_rules(self.policies)
+
+    def must_wait(self, batch: Batch) -> bool:
+        """Return whether the batch may have to wait. If not, `rules` is up to date."""
+        session = self.session
+        if session.policies is not self.policies:
+            self.follow_policies()
+        if batch.header.attributes & TRANSACTIONAL or self.rules.compression:
+            return True
+        return session.closed or session.is_limited
 
     def on_receipts(self, receipts: list[Receipt]) -> None:
         """Complete the oldest batches. For a duplicate, look up the offset of the original."""
         for receipt in receipts:
-            batch = self._published.popleft()
+            batch: Batch = receipt.request
             if receipt.error is not None:
                 self._producers.fail(batch, receipt.error)
             elif batch.has_delays:
@@ -470,13 +507,14 @@ class Producer:
                 self._producers.client.spawn(self._find_original(batch, receipt))
                 continue
             batch.pending.missing -= 1
-        self._producers.respond()
+            if not batch.pending.missing:
+                self._producers.respond()
 
     async def _find_original(self, batch: Batch, receipt: Receipt) -> None:
         try:
             self._producers.stored(batch, offset := await self.session.first_ordinal_of(receipt))
             if offset < 0:
-                batch.result.error = Code.DUPLICATE_SEQUENCE_NUMBER
+                batch.error = Code.DUPLICATE_SEQUENCE_NUMBER
         except MagnetarError as error:
             self._producers.fail(
                 batch, ConnectionFailed(f"cannot find the batch's offset: {error}")
@@ -486,10 +524,11 @@ class Producer:
 
     def on_ended(self, error: MagnetarError) -> None:
         """Fail the batches without a receipt with a retriable error, since they may be stored."""
-        self._forget()
+        if not self._forget():
+            return  # it is still opening
         unknown = ConnectionFailed(f"it is unknown whether the batch was stored: {error}")
-        while self._published:
-            self._producers.fail(batch := self._published.popleft(), unknown)
+        for batch in self.session.unanswered():
+            self._producers.fail(batch, unknown)
             batch.pending.missing -= 1
         self._producers.respond()
 
@@ -497,7 +536,9 @@ class Producer:
         self._forget()
         self.session.close(permanently=True)
 
-    def _forget(self) -> None:
+    def _forget(self) -> bool:
+        """Remove the producer from its connection, and return whether it was open."""
         self._producers.client.credentials.forget(self)
-        if self._producers.open.get(self._key) is self:
+        if is_open := self._producers.open.get(self._key) is self:
             del self._producers.open[self._key]
+        return is_open

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gzip
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import cramjam
@@ -38,4 +39,4 @@ async def recompressed(checked: Inbound, rules: ProduceRules) -> Inbound:
     stored = await asyncio.to_thread(_COMPRESS[name], checked.content, rules.compression_level)
     check_size(kafka.HEADER.size + len(stored), rules)
     header = header._replace(attributes=header.attributes & ~kafka.COMPRESSION | code)
-    return checked._replace(batch=kafka.encode(header, stored))
+    return replace(checked, batch=kafka.encode(header, stored))

@@ -92,18 +92,13 @@ class PulsarConnection(asyncio.Protocol):
             self.client.abort()
 
     def _handle(self, data: bytes) -> None:
-        producers = self._producers
-        try:
-            for name, body, batch in self._reader.feed(data):
-                if name == "send" and self._is_connected:
-                    producers.send(body, batch)
-                elif (handle := self._commands.get(name)) is not None:
-                    producers.arrivals.publish()
-                    handle(body)
-                else:
-                    raise InvalidFrame(f"unexpected command {name}")
-        finally:
-            producers.arrivals.publish()
+        for name, body, batch in self._reader.feed(data):
+            if name == "send" and self._is_connected:
+                self._producers.send(body, batch)
+            elif (handle := self._commands.get(name)) is not None:
+                handle(body)
+            else:
+                raise InvalidFrame(f"unexpected command {name}")
 
     # --- logging in
 

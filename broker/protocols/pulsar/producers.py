@@ -26,7 +26,6 @@ from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.service.administration.requests import AuditEntry
 from broker.topic.memory.share import Account
-from broker.topic.publishing.arrivals import Arrivals
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import content_of
 from broker.topic.publishing.unordered_ids import Content, UnorderedIds
@@ -69,7 +68,6 @@ class Producers:
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self.client = client
         self.login = login
-        self.arrivals = Arrivals()
         self._all: dict[int, Producer] = {}
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
@@ -148,7 +146,6 @@ class Producer:
         self.id = producer_id
         self._producers = producers
         self._client = producers.client
-        self._arrivals = producers.arrivals
         self._session: ProducerSession | None = None
         self._wall_ms = producers.client.broker.clock.wall_ms
         self._receipts = ReceiptEncoder(producer_id)
@@ -157,10 +154,11 @@ class Producer:
         self._task: asyncio.Task[None] | None = None
         self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
         self._account = Account(producers.client.broker.memory.pulsar, tenant="")
-        self._published: deque[pb.Send] = deque()
         self._refused: tuple[pb.Send, MagnetarError] | None = None
         self._close_request: int | None = None
         self._is_open = self._is_discarded = self._has_chunks = False
+        self._may_resend = False
+        """False once `_ids.may_resend` was false, which saves two calls per batch."""
 
     # --- opening
 
@@ -178,7 +176,7 @@ class Producer:
             self.discard(permanently=not request.topic_epoch)
             raise
         self._task, self._ids = None, UnorderedIds(session.last_sequence_id)
-        self._is_open = True
+        self._is_open = self._may_resend = True
         self._client.send(
             "producer_opened",
             request_id=request.request_id,
@@ -219,6 +217,7 @@ class Producer:
             has_generated_name=is_generated,
             checks_quota=True,
             is_unencrypted=not request.encrypted,
+            stops_at_refusal=True,
         )
         schema = schema_of(request.schema)
         principal = self._producers.login.principal_for(self)
@@ -240,7 +239,6 @@ class Producer:
             if access.mode is AccessMode.EXCLUSIVE and not access.topic_epoch:
                 raise ProducerFenced(str(error)) from None  # as Pulsar responds
             raise
-        session.stops_at_refusal = True
         self._account.tenant = TopicName.parse(session.topic).tenant
         self._traffic = principal.traffic(session.topic)
         if request.initial_subscription:
@@ -271,8 +269,9 @@ class Producer:
             or session.barred
         ):
             return
-        session.next_bytes = len(self._waiting[0][1] if self._waiting else batch)
-        if self._task is None and not (session.congested or self._must_compare(session)):
+        if self._task is None and not (
+            session.must_wait(len(batch)) or (self._may_resend and self._must_compare(session))
+        ):
             self._publish(session, request, batch)
             return
         self._waiting.append((request, memoryview(bytes(batch))))
@@ -283,20 +282,19 @@ class Producer:
     async def _publish_waiting(self, session: ProducerSession) -> None:
         with suppress(AlreadyClosed):
             while self._waiting:
-                session.next_bytes = len(self._waiting[0][1])
-                await session.ready()
+                await session.ready(len(self._waiting[0][1]))
                 if self._must_compare(session):
                     await self._compare(session, *self._waiting[0])
                 request, batch = self._waiting.popleft()
                 self._producers.count_waiting(self._account, -len(batch) - SEND_OVERHEAD_BYTES)
                 self._publish(session, request, batch)
-                self._arrivals.publish()
         self._task = None
         self._finish_if_done()
 
     def _must_compare(self, session: ProducerSession) -> bool:
         """Return whether the next batch's content must be compared to tell if it is a duplicate."""
         if not self._ids.may_resend:
+            self._may_resend = False
             return False
         return session.policies.deduplication and not session.policies.deduplication_is_set
 
@@ -308,7 +306,7 @@ class Producer:
         except (InvalidArgument, NotSupported):
             return  # `_publish` refuses it
         last, delayed = checked.sequence_ids[1], bool(checked.deliver_at_ms)
-        transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
+        transaction_id = transaction_id_of(request, checked.metadata)
         source = session.source_for(delayed=delayed)
         if session.barred or not source.has(last, transaction_id, if_forgotten=True):
             return
@@ -322,7 +320,7 @@ class Producer:
             if await session.restart_unless_resent(last, is_resent, delayed=delayed):
                 self._ids = UnorderedIds(-1)
         except MagnetarError:  # the topic is closing, and the client sends the batch again
-            session.barred = True
+            session.bar()
 
     def _publish(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
         if session.barred:
@@ -331,21 +329,19 @@ class Producer:
             checked = check_batch(batch, self._wall_ms)
             self._has_chunks |= checked.is_chunk
             # Go's client names the transaction only in the command.
-            transaction_id = transaction_id_of(request) or transaction_id_of(checked.metadata)
+            transaction_id = transaction_id_of(request, checked.metadata)
             source = session.source
             ids = None if source.automatic else self._ids_of(session, checked, transaction_id)
             stored, header = checked.encode(source.name, ids)
             if transaction_id:
                 stored, header = with_transaction(stored, transaction_id), None
         except (InvalidArgument, NotSupported) as error:
-            self._arrivals.publish()
-            if not session.barred:
-                session.barred, self._refused = True, (request, error)
+            session.bar()
+            self._refused = request, error
             self._finish_if_done()
         else:
-            self._published.append(request)
             self._traffic.count_in(checked.messages, len(batch))
-            self._arrivals.add(session, stored, header)
+            session.publish_or_end(stored, header, request)
 
     def _ids_of(
         self, session: ProducerSession, checked: Inbound, transaction_id: int
@@ -354,8 +350,6 @@ class Producer:
         first, last = checked.sequence_ids
         if last > MAX_NUMBER:
             return None
-        if self._ids.is_repeated(last):
-            self._arrivals.publish()  # the original may be among them
         return self._ids.range_of(
             session.source_for(delayed=bool(checked.deliver_at_ms)),
             first,
@@ -370,13 +364,14 @@ class Producer:
         for receipt in receipts:
             if self._is_discarded:
                 return
-            request = self._published.popleft()
+            request = receipt.request
             if receipt.error is not None:
                 self._refused = request, receipt.error
                 self._finish()
                 return
             self._client.write(self._receipts.encode(request, *receipt_id(receipt)))
-        self._finish_if_done()
+        if self._close_request is not None or (self._session and self._session.barred):
+            self._finish_if_done()
 
     # --- ending
 
@@ -388,7 +383,7 @@ class Producer:
     def drop_waiting(self) -> None:
         """Make the client keep the batches that wait here, and send them again later."""
         if self._waiting and self._session is not None:
-            self._session.barred = True
+            self._session.bar()
             self._forget_waiting()
             self._finish_if_done()
 
@@ -397,7 +392,7 @@ class Producer:
         is_barred = session is not None and session.barred
         if self._is_discarded or not (is_barred or self._close_request is not None):
             return
-        if not self._published and (is_barred or not self._waiting):
+        if not (session and session.outstanding) and (is_barred or not self._waiting):
             self._finish()
 
     def _finish(self) -> None:

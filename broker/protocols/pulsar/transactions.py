@@ -41,13 +41,16 @@ class _WithTransaction(Protocol):
     def transaction_high(self) -> int: ...
 
 
-def transaction_id_of(message: _WithTransaction) -> int:
-    """Return the id of a command's or a batch's transaction, or 0. Raises InvalidArgument."""
-    if not (low := message.transaction_low) and message.transaction_high:
-        raise InvalidArgument(
-            f"invalid transaction id ({message.transaction_high},0); begin a new transaction"
-        )
-    return low
+def transaction_id_of(*messages: _WithTransaction) -> int:
+    """Return the first transaction id of a command or its batch, or 0. Raises InvalidArgument."""
+    for message in messages:
+        if low := message.transaction_low:
+            return low
+        if message.transaction_high:
+            raise InvalidArgument(
+                f"invalid transaction id ({message.transaction_high},0); begin a new transaction"
+            )
+    return 0
 
 
 class Transactions:

@@ -15,7 +15,6 @@ from broker.protocols.rpc.credentials import AUTHORIZATION
 from broker.protocols.rpc.stream_codec import error_of
 from broker.protocols.rpc.stream_writer import Context, keep_alive_interval_ms, repeat
 from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
-from broker.topic.publishing.arrivals import Arrivals
 from magnetar import request_id
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
@@ -55,9 +54,7 @@ class SubstreamContext:
         stream: Substream,
         authorization: str,
         unsent: UnsentDeliveries,
-        arrivals: Arrivals,
     ) -> None:
-        self.arrivals = arrivals
         self.unsent = unsent
         self._multiplexer = multiplexer
         self.substream = stream
@@ -98,7 +95,6 @@ class MultiplexCall:
         self._random = random
         self._multiplexer = Multiplexer()
         self._unsent = UnsentDeliveries()
-        self._arrivals = Arrivals()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._stopping = False
         self._unused: asyncio.Future[None] = self._multiplexer.create_future()
@@ -147,11 +143,8 @@ class MultiplexCall:
     async def _read(self, frames: AsyncIterator[bytes]) -> None:
         is_first = True
         async for encoded in frames:
-            try:
-                if is_first or not self._multiplexer.deliver_single(encoded):
-                    self._deliver(encoded, is_first=is_first)
-            finally:
-                self._arrivals.publish()
+            if is_first or not self._multiplexer.deliver_single(encoded):
+                self._deliver(encoded, is_first=is_first)
             is_first = False
 
     def _deliver(self, encoded: bytes, *, is_first: bool) -> None:
@@ -194,7 +187,6 @@ class MultiplexCall:
             stream,
             opening.authorization,
             self._unsent,
-            self._arrivals,
         )
         task = self._start(self._serve(opening.method, request, context))
         task.add_done_callback(lambda _: stream.close())

@@ -21,7 +21,6 @@ from broker.protocols.rpc.stream_codec import (
 from broker.protocols.rpc.stream_writer import Context, StreamWriter
 from broker.protocols.rpc.waiting_frames import Reservations, WaitingFrames
 from broker.service.broker import Broker
-from broker.topic.publishing.arrivals import Arrivals
 from broker.topic.publishing.producer_session import ProducerSession
 from magnetar import request_id
 from magnetar.concurrency.waiters import Waiters
@@ -128,20 +127,18 @@ class ProducerStream:
     ) -> None:
         """Publish until the client closes the producer or the stream, or a frame is dropped."""
         if isinstance(frames, Substream):
-            frames.set_handler(
-                partial(self._publish_at_once, session, self._context.arrivals, waiting)
-            )
+            frames.set_handler(partial(self._publish_at_once, session, waiting))
             frames.keep = waiting.keep
             frames.wanted_window = waiting.window_bytes
         async for frame in frames:
-            session.next_bytes = size_bytes = len(frame)
+            size_bytes = len(frame)
             batches, is_closing = _read_frame(session, frame)
-            if batches and not is_closing and session.congested:
+            if batches and not is_closing and session.must_wait(len(frame)):
                 if not isinstance(frames, Substream):
                     size_bytes = received_bytes(size_bytes)
                     if not waiting.keep(size_bytes):
                         return
-                await session.ready()
+                await session.ready(len(frame))
             self._publish(session, batches)
             waiting.release(size_bytes)
             del frame, batches  # an idle stream must not keep its last frame
@@ -159,7 +156,6 @@ class ProducerStream:
         while session.outstanding and not session.closed:
             await self._replied.wait()
         if is_multiplexed:  # a call of its own must end now, because gRPC holds its frames
-            session.has_turn = True  # it waits only for its topic, since it has nothing to write
             await session.ready()
             await waiting.reserve()
         error = ConnectionFailed(
@@ -169,16 +165,19 @@ class ProducerStream:
         session.end(error, keeps_access=True)
 
     def _publish_at_once(
-        self, session: ProducerSession, arrivals: Arrivals, waiting: WaitingFrames, frame: bytes
+        self, session: ProducerSession, waiting: WaitingFrames, frame: bytes
     ) -> bool:
-        """Collect the frame's batches and return True, unless the stream's task must wait first."""
+        """Publish the frame's batches and return True, unless the stream's task must wait first."""
         batches = decode_batches(frame)
-        session.next_bytes = len(frame)
-        if not batches or len(self._receipts) > MAX_RECEIPTS_WAITING or session.congested:
+        if (
+            not batches
+            or len(self._receipts) > MAX_RECEIPTS_WAITING
+            or session.must_wait(len(frame))
+        ):
             return False
         for batch in batches:
             self._traffic.bytes_in += len(batch)
-            arrivals.add(session, batch)
+            session.publish_or_end(batch)
         if waiting.reserved is not None:
             waiting.use_reservation(len(frame))
         return True
@@ -229,8 +228,7 @@ class ProducerStream:
     def _close_if_done(self) -> None:
         session = self._session
         if session is not None and (not session.outstanding or session.closed or session.barred):
-            session.is_finished = not session.outstanding
-            session.close(permanently=True)  # before the reply, so that a successor can open
+            session.finish()  # before the reply, so that a successor can open
             self._writer.finish(pb.ProduceReply(closed=True).SerializeToString())
 
     def _end(self, error: MagnetarError) -> None:
@@ -249,5 +247,6 @@ def _read_frame(session: ProducerSession, frame: bytes) -> tuple[Sequence[Buffer
         raise InvalidFrame("a stream can open only one producer")
     if request.HasField("layout"):
         session.set_layout(layout_of(request.layout))
-    session.keeps_partition |= request.keeps_partition
+    if request.keeps_partition:
+        session.keep_partition()
     return request.batches, request.close

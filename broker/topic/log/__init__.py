@@ -3,6 +3,7 @@
 Every message has an *ordinal*, which is its number within the topic, also called its offset.
 
 - `topic_log`: assigns ordinals and append times, and searches by them.
+- `pending_entry`: an entry that is being written.
 - `stored_entry`: one entry of the log, which holds a batch of messages.
 - `log_index`: estimates where in a ledger a message is stored, to compute backlog sizes.
 - `compacted_log`: reads the compacted messages, and then the rest of the log.

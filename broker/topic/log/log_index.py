@@ -93,18 +93,19 @@ class LogIndex:
     ) -> None:
         """Add consecutive entries of this total size, at once unless one of them is sampled."""
         samples = self._samples.get(ledger_id)
-        if (
-            samples is not None
-            and entries[0].entry_id == samples.entries
-            and len(entries) <= -samples.entries % samples.stride
-        ):
+        if samples is None or entries[0].entry_id != samples.entries:
+            for entry in entries:
+                first = entry.first_ordinal
+                self.stored(ledger_id, entry.entry_id, first, first + entry.count, len(entry.body))
+            return
+        self.end_ordinal = entries[-1].first_ordinal + entries[-1].count
+        if len(entries) <= -samples.entries % samples.stride:
             samples.entries += len(entries)
-            samples.end_ordinal = self.end_ordinal = entries[-1].end_ordinal
+            samples.end_ordinal = self.end_ordinal
             samples.end_bytes += size_bytes
             return
         for entry in entries:
-            first = entry.first_ordinal
-            self.stored(ledger_id, entry.entry_id, first, first + entry.count, len(entry.body))
+            samples.add(entry.first_ordinal, entry.first_ordinal + entry.count, len(entry.body))
 
     def set_first_ordinal(self, ledger_id: LedgerId, first_ordinal: int) -> None:
         """Record the ordinal of a ledger's first message."""

@@ -9,14 +9,13 @@ spilled to the bookies. They keep their positions.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ClassVar, NamedTuple
 
 from broker.topic.log.run_store import RunSink
-from ledger.chain import OnAppended, OnAppendedMany
+from ledger.append import Append, OnAppended
 from ledger.log_entry import LogEntry
 from ledger.log_positions import UNKNOWN_ENTRIES, LogPositions
 from ledger.managed_log import LogPolicy, ManagedLog
@@ -172,7 +171,6 @@ class MemoryLog(LogPositions):
         self._clock = clock
         self._on_segment = on_segment
         self._added = added
-        self._unstored: deque[tuple[bytes, OnAppendedMany]] = deque()
         self._segments: dict[LedgerId, _Segment] = {}
         self._open: _Segment | None = None
         self.held_bytes = 0
@@ -229,13 +227,12 @@ class MemoryLog(LogPositions):
         self._added(held_bytes)
         on_done(position)
 
-    def append_all(self, bodies: Sequence[bytes], on_done: OnAppendedMany) -> None:
+    def submit(self, append: Append) -> None:
         """Like `append`. Each entry is stored at once, so none shares its call of `on_done`."""
-        # A callback may append further entries, which must follow these.
-        self._unstored.extend((body, on_done) for body in bodies)
-        while self._unstored:
-            body, callback = self._unstored.popleft()
-            self.append(body, partial(_call_for_one, callback))
+        self.append(append.body, partial(append.on_done, [append]))
+
+    def pending(self) -> list[Append]:
+        return []
 
     def _begin(self) -> _Segment:
         segment = self._open = _Segment(self._next_ledger_id)
@@ -411,7 +408,3 @@ class MemoryLog(LogPositions):
 
 
 AnyLog = ManagedLog | MemoryLog
-
-
-def _call_for_one(on_done: OnAppendedMany, result: Position | LedgerError) -> None:
-    on_done(result, 1)

@@ -40,7 +40,7 @@ class TailCache:
                 cached[key] = entry
                 self.size_bytes += len(entry.body) + ENTRY_OVERHEAD_BYTES
         while self.size_bytes > self._limit_bytes and cached:
-            self._evict_oldest()
+            self.size_bytes -= len(cached.popitem(False)[1].body) + ENTRY_OVERHEAD_BYTES
 
     async def evict_before(self, time_ms: int) -> None:
         """Evict the oldest entries, up to the first one that was appended at or after this time.

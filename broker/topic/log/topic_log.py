@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
+from typing import cast
 
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.chunk_positions import first_chunk
@@ -14,6 +14,7 @@ from broker.topic.log.compacted_blocks import CompactedBlocks
 from broker.topic.log.holes import LOST, Hole, hole_at
 from broker.topic.log.log_index import LogIndex
 from broker.topic.log.memory_log import AnyLog
+from broker.topic.log.pending_entry import OwnEntry, PendingEntry
 from broker.topic.log.stored_entry import (
     AbortedEntry,
     ErasedEntry,
@@ -28,7 +29,6 @@ from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
 from broker.topic.state.replication_state import Copied
 from broker.topic.state.transaction_state import TransactionState
-from ledger.chain import OnAppendedMany
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
 from ledger.offload.waiting import StoreUnavailable
@@ -63,8 +63,6 @@ from metadata.gaps import Gaps
 from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
-OnStoredMany = Callable[[list[StoredEntry], MagnetarError | None], None]
-"""Receives consecutive entries, and the error with which they have failed, if any."""
 
 NEAR_END_ENTRIES = 4
 """How many entries before the end of a ledger a binary search makes its first probe.
@@ -93,14 +91,9 @@ class TopicLog:
         self.epoch = log.owner.epoch
         self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
         """Differs for each load of the topic. The epoch alone goes back in a restore."""
-        self._pending: deque[StoredEntry] = deque()
-        """The entries that are not confirmed yet. They have no position."""
+        self.pending_entries = 0
         self._prioritized: dict[int, EntryHeader] = {}
         """The headers of the pending entries that have priorities, by first ordinal."""
-        self._shared_callback: OnAppendedMany = self._report_published
-        """Bound once, because the log joins consecutive appends that have the same callback."""
-        self.on_published: OnStoredMany = lambda _entries, _error: None
-        """The callback of `append_published`."""
         self.next_ordinal = 0
         self.end_ordinal = 0
         self.append_time_ms = 0
@@ -194,10 +187,6 @@ class TopicLog:
         return CompactedBlocks(self.managed)
 
     @property
-    def pending_entries(self) -> int:
-        return len(self._pending)
-
-    @property
     def has_memory(self) -> bool:
         """Whether the broker's memory budget has room for another append."""
         return self.writes.has_room or not self.managed.persistent
@@ -210,7 +199,7 @@ class TopicLog:
         """Return the entries that are being written. They have no position yet."""
         return [
             StoredEntry(-1, -1, one.first_ordinal, one.count, one.append_time_ms, one.body)
-            for one in self._pending
+            for one in cast("list[PendingEntry]", self.managed.pending())
         ]
 
     def resume(
@@ -255,71 +244,68 @@ class TopicLog:
         """
         now_ms = self._clock.wall_ms()
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
-        time_ms = self.append_time_ms = max(self.append_time_ms, time_ms)
-        self.managed.last_append_ms = max(time_ms, now_ms)
+        time_ms = max(self.append_time_ms, time_ms)
         header = None if batch[VERSION_AT] == FORMAT_VERSION else parse_header(batch)
-        self.offsets.appended(batch, time_ms, header)
-        if header is not None and header.flags & Flag.PRIORITIES:
-            self._prioritized[self.next_ordinal] = header
         origin, number = copied or (None, -1)
         prefix = encode_prefix(Prefix(self.epoch, time_ms, self.next_ordinal, number, origin, mark))
 
-        def appended(result: Position | LedgerError, _count: int) -> None:
-            entries, error = self._appended(result, 1, mark)
-            on_stored(error or entries[0])
+        def appended(pending: list[PendingEntry], result: Position | LedgerError) -> None:
+            if mark is not None and isinstance(result, Position):
+                self.fired = mark
+            entries = self.settle(pending, result)
+            on_stored(result if isinstance(result, LedgerError) else entries[0])
 
-        first = self.next_ordinal
-        self._push([StoredEntry(-1, -1, first, count, time_ms, prefix + batch)], appended)
+        self.push(OwnEntry(batch, count, appended), header, time_ms, prefix)
+        self.managed.last_append_ms = max(self.managed.last_append_ms, now_ms)
 
-    def append_published(self, batches: Sequence[Buffer], headers: Sequence[EntryHeader]) -> None:
-        """Append producers' batches. Those stored together share one call of `on_published`."""
-        time_ms = max(self.append_time_ms, self._clock.wall_ms())
+    def push(
+        self, entry: PendingEntry, header: EntryHeader | None, time_ms: int, prefix: bytes = b""
+    ) -> None:
+        """Append a batch, by default with a plain prefix. Its `on_done` must call `settle`."""
+        if time_ms < self.append_time_ms:
+            time_ms = self.append_time_ms
         self.append_time_ms = self.managed.last_append_ms = time_ms
-        first = self.next_ordinal
-        entries: list[StoredEntry] = []
-        for batch, header in zip(batches, headers, strict=True):
-            self.offsets.appended(batch, time_ms, header)
-            body = encode_plain_prefix(self.epoch, time_ms, first) + batch
-            entries.append(StoredEntry(-1, -1, first, header.count, time_ms, body))
-            first += header.count
-            if header.flags & Flag.PRIORITIES:
-                self._prioritized[entries[-1].first_ordinal] = header
-        self._push(entries, self._shared_callback)
-
-    def _push(self, entries: list[StoredEntry], on_done: OnAppendedMany) -> None:
-        bodies = [entry.body for entry in entries]
-        self.next_ordinal = entries[-1].end_ordinal
-        self.appended_bytes += (size_bytes := sum(map(len, bodies)))
+        prefix = prefix or encode_plain_prefix(self.epoch, time_ms, self.next_ordinal)
+        self.offsets.appended(entry.body, time_ms, header)
+        if header is not None and header.flags & Flag.PRIORITIES:
+            self._prioritized[self.next_ordinal] = header
+        entry.body = prefix + entry.body
+        entry.append_time_ms = time_ms
+        entry.first_ordinal = self.next_ordinal
+        self.next_ordinal += entry.count
+        entry.size_bytes = size_bytes = len(entry.body)
+        self.appended_bytes += size_bytes
         self.pending_bytes += size_bytes
+        self.pending_entries += 1
         if self.pending_bytes > self.writes.size_bytes + self.memory.writes.small_bytes:
             self.writes.set(self.pending_bytes)
-        self._pending += entries
-        self.managed.append_all(bodies, on_done)
+        self.managed.submit(entry)
 
-    def _report_published(self, result: Position | LedgerError, count: int) -> None:
-        self.on_published(*self._appended(result, count, mark=None))
-
-    def _appended(
-        self, result: Position | LedgerError, count: int, mark: ScheduleMark | None
-    ) -> tuple[list[StoredEntry], LedgerError | None]:
-        """Give the oldest pending entries their outcome. Only a single one has a mark."""
-        take = self._pending.popleft
-        entries = [take() for _ in range(count)]
-        size_bytes = sum([len(entry.body) for entry in entries])
+    def settle(
+        self, pending: Sequence[PendingEntry], result: Position | LedgerError
+    ) -> list[StoredEntry]:
+        """Apply the outcome of the oldest pending entries. Return them, unless they have failed."""
+        last = result if type(result) is Position else BEFORE_FIRST
+        ledger_id = last.ledger_id
+        entries = []
+        size_bytes = 0
+        entry_id = last.entry_id - len(pending)
+        for one in pending:
+            entry_id += 1
+            size_bytes += one.size_bytes
+            first = one.first_ordinal
+            entries.append(
+                StoredEntry(ledger_id, entry_id, first, one.count, one.append_time_ms, one.body)
+            )
+        self.pending_entries -= len(pending)
         self.pending_bytes -= size_bytes
         if self.pending_bytes < self.writes.size_bytes:
             self.writes.set(max(self.pending_bytes - self.memory.writes.small_bytes, 0))
-        if isinstance(result, MagnetarError):
-            return entries, result
-        ledger_id = result.ledger_id
-        for entry_id, entry in enumerate(entries, result.entry_id):
-            entry.ledger_id = ledger_id
-            entry.entry_id = entry_id
-        assert entries[0].first_ordinal == self.end_ordinal, "receipts follow the order of the log"
-        self.end_ordinal = entries[-1].end_ordinal
+        if last is not result:
+            return []
+        assert pending[0].first_ordinal == self.end_ordinal, "receipts follow the order of the log"
+        self.end_ordinal = pending[-1].first_ordinal + pending[-1].count
         self.index.stored_all(ledger_id, entries, size_bytes)
-        if mark is not None:
-            self.fired = mark
         if self._prioritized:
             for entry in entries:
                 if (header := self._prioritized.pop(entry.first_ordinal, None)) is not None:
@@ -329,7 +315,7 @@ class TopicLog:
         if self.on_entry is not None:
             for entry in entries:
                 self.on_entry(entry)
-        return entries, None
+        return entries
 
     def evict_from_cache(self) -> None:
         for info in self.managed.record.ledgers:

@@ -1,10 +1,14 @@
 """Appends producers' batches to the log, and returns a receipt for each batch.
 
-- `publishing`: validates, deduplicates and appends batches.
-- `producer_session`: the broker's side of one producer.
-- `arrivals`: collects the batches that a connection has read at once.
+- `publishing`: opens and closes producers, and connects the parts below.
+- `host`: what they need of their topic.
+- `producer_session`: the broker's side of one producer, and all that handlers may ask.
+- `batch`: the one object for a batch, from its arrival to its receipt.
+- `appending`: the path of every batch.
 - `batch_checks`: verifies a batch, and finds the reasons to refuse its size or format.
-- `confirmations`: counts stored batches and sends receipts, once per turn of the event loop.
+- `decisions`: handles delayed, transactional, duplicate, throttled and restricted batches.
+- `backpressure`: the topic's credit, and the producers that must wait.
+- `turn`: what all topics share within a turn of the event loop.
 - `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.
 - `resends`: answers a duplicate batch with the message ids of the original.

@@ -7,9 +7,11 @@ from typing import Final
 from crc32c import crc32c
 
 from broker.api.requests import ChecksumMismatch
-from broker.topic.publishing.producer_session import ProducerSession
-from magnetar.entry import EntryHeader, Flag, check, formats_needed, parse_header
+from broker.topic.publishing.batch import Batch
+from broker.topic.publishing.turn import PublishTurn
+from magnetar.entry import FORMAT_VERSION, EntryHeader, Flag, check, formats_needed, parse_header
 from magnetar.entry.header import check_single, max_payload_bytes
+from magnetar.entry.layout import VERSION_AT
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -18,7 +20,7 @@ from magnetar.errors import (
     NotSupported,
 )
 from magnetar.runtime.network import Buffer
-from metadata.levels import PRIORITIES, entry_formats
+from metadata.levels import PRIORITIES
 from tenants.policies import TopicPolicies
 
 _DEFAULT_MAX_BYTES: Final = TopicPolicies().max_message_size_bytes
@@ -43,21 +45,21 @@ def verified_header(batch: Buffer, max_bytes: int) -> EntryHeader:
 
 
 def refusal_of(
-    session: ProducerSession,
-    batch: Buffer,
-    header: EntryHeader,
-    *,
-    max_bytes: int,
-    is_persistent: bool,
-    level: int,
+    checked: Batch, max_bytes: int, turn: PublishTurn, is_persistent: bool, has_known_format: bool
 ) -> MagnetarError | None:
-    """Return why a verified batch is refused, or None. `level` is the cluster's format level."""
+    """Return why a verified batch is refused, or None.
+
+    `has_known_format` says that a handler has encoded it, and all its formats may be stored.
+    """
+    session = checked.session
+    batch = checked.body
+    header = checked.header
     if len(batch) > max_bytes:
         return MessageTooLarge(
             f"the batch is too large: it has {len(batch)} bytes; this topic accepts {max_bytes}"
             " (policy max_message_size_bytes)"
         )
-    if not session.limits_payloads:
+    if header.uncompressed_bytes > max_bytes and not session.limits_payloads(session.policies):
         max_bytes = max(max_bytes, _DEFAULT_MAX_BYTES)
     if (
         header.uncompressed_bytes > max_bytes
@@ -72,18 +74,19 @@ def refusal_of(
             f"wrong producer name: the batch names producer {header.producer_name!r}, but the"
             f" stream belongs to {session.producer_name!r}"
         )
-    if header.delayed and not is_persistent:
+    if header.flags & Flag.DELIVER_AT and not is_persistent:
         return NotSupported(
             f"{session.topic} is not persistent, so it cannot delay messages; use a persistent"
             " topic, or send without deliver_at"
         )
-    if header.delayed and header.flags & Flag.TRANSACTION:
+    if header.flags & Flag.DELIVER_AT and header.flags & Flag.TRANSACTION:
         return NotSupported(
             "cannot store the batch: a transaction cannot have delayed messages; send them"
             " without it"
         )
-    if formats_needed(batch, header) & ~entry_formats(level) or (
-        header.flags & Flag.PRIORITIES and level < PRIORITIES
+    may_be_too_new = not has_known_format and batch[VERSION_AT] != FORMAT_VERSION
+    if (may_be_too_new and formats_needed(batch, header) & ~turn.formats) or (
+        header.flags & Flag.PRIORITIES and turn.level < PRIORITIES
     ):
         return NotSupported(
             "cannot store the batch: a broker runs a release that cannot read its format; wait"

@@ -6,15 +6,14 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 
 from broker.api.half_messages import is_held
-from broker.api.requests import Receipt
+from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.message_policies import check_delay
-from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.resends import settle_if_known
 from broker.topic.schedule.schedule import Schedule
-from broker.topic.state.deduplication import BatchInFlight, Source
+from broker.topic.state.deduplication import BatchInFlight
 from broker.topic.state.schedule_positions import SchedulePositions
 from ledger.position import Position
-from magnetar.entry import EntryHeader, EntryView, with_delivery_times
+from magnetar.entry import EntryView, with_delivery_times
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
@@ -34,18 +33,14 @@ class Verdict(Enum):
 
 
 class Intake:
-    """Handles the delayed batches of one topic.
-
-    For each stored batch, `on_stored` is called with its message count, its size, and the time at
-    which the write began.
-    """
+    """Handles the delayed batches of one topic. `on_stored` gets each stored one."""
 
     def __init__(
         self,
         schedule: Schedule,
         positions: SchedulePositions,
         clock: Clock,
-        on_stored: Callable[[int, int, float], None],
+        on_stored: Callable[[Sequence[Batch]], object],
     ) -> None:
         self._schedule = schedule
         self._positions = positions
@@ -62,31 +57,26 @@ class Intake:
         source = self._positions.sources.get(producer_name)
         return -1 if source is None else source.last_stored
 
-    def take(
-        self,
-        session: ProducerSession,
-        receipt: Receipt,
-        batch: Buffer,
-        header: EntryHeader,
-        deduplicated: bool,
-        refuses: Callable[[], bool],
-    ) -> Verdict:
+    def take(self, batch: Batch, deduplicated: bool, refuses: Callable[[], bool]) -> Verdict:
         """Store a delayed batch in the topic's schedule.
 
         The batch is not stored if it is a duplicate, or if the callback `refuses` returns True.
         Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
         """
-        times_ms = delivery_times(batch)
+        session = batch.session
+        header = batch.header
+        content: Buffer = batch.body
+        times_ms = delivery_times(content)
         if min(times_ms) < 0:  # negative values are delays from now
             now_ms = self._clock.wall_ms()
             times_ms = [
                 min(now_ms - time_ms, TIME_MAX_MS) if time_ms < 0 else time_ms
                 for time_ms in times_ms
             ]
-            batch = with_delivery_times(batch, times_ms)
-        receipt.scheduled = True
+            content = with_delivery_times(content, times_ms)
+        batch.scheduled = True
         source = self._positions.sources.counterpart(session.source)
-        if deduplicated and settle_if_known(session, receipt, source, batch, header):
+        if deduplicated and settle_if_known(session, batch, source, content, header):
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED
@@ -94,32 +84,23 @@ class Intake:
         if not policies.delayed_delivery:
             now_ms = self._clock.wall_ms()
             times_ms = [time_ms if is_held(time_ms) else now_ms for time_ms in times_ms]
-            batch = with_delivery_times(batch, times_ms)
+            content = with_delivery_times(content, times_ms)
         elif policies.max_delivery_delay_ms > 0 and not session.is_exempt:
             latest_ms = max((time_ms for time_ms in times_ms if not is_held(time_ms)), default=0)
             check_delay(latest_ms - self._clock.wall_ms(), policies)
-        in_flight = source.push_batch(header)
-        began_s = self._clock.monotonic_s()
+        source.push(batch)
+        batch.began_s = self._clock.monotonic_s()
+        batch.size_bytes = len(content)
 
         def stored(place: Position) -> None:
-            self._stored(session, receipt, source, in_flight, place)
-            self._on_stored(header.count, len(batch), began_s)
+            self._positions.sources.stored(source, batch, place.ledger_id, place.entry_id)
+            session.settle(batch, place.ledger_id, place.entry_id)
+            for waiting in batch.waiting:
+                waiting(place)
+            self._on_stored([batch])
 
-        self._schedule.append(batch, times_ms, stored)
+        self._schedule.append(content, times_ms, stored)
         return Verdict.NEW
-
-    def _stored(
-        self,
-        session: ProducerSession,
-        receipt: Receipt,
-        source: Source,
-        in_flight: BatchInFlight,
-        place: Position,
-    ) -> None:
-        self._positions.sources.stored(source, in_flight, place.ledger_id, place.entry_id)
-        session.settle(receipt, place.ledger_id, place.entry_id)
-        for waiting in in_flight.waiting:
-            waiting(place)
 
 
 def delivery_times(batch: Buffer) -> Sequence[int]:

@@ -39,7 +39,7 @@ class ProducerAdmission:
         self._grace: asyncio.TimerHandle | None = None
         self._reserved: dict[str, tuple[ProducerGrant, asyncio.TimerHandle]] = {}
         self._grace_s = 0.0
-        self._displaced: tuple[TopicEpoch, asyncio.TimerHandle] | None = None
+        self.displaced: tuple[TopicEpoch, asyncio.TimerHandle] | None = None
         self._close_error: MagnetarError | None = None
 
     @property
@@ -71,7 +71,7 @@ class ProducerAdmission:
         """
         grant = ProducerGrant(name, access.mode, access.topic_epoch)
         reconnected, before = bool(access.topic_epoch), self._access.record
-        if self._displaced and self._displaced[0] == TopicEpoch(access.topic_epoch, name, False):
+        if self.displaced and self.displaced[0] == TopicEpoch(access.topic_epoch, name, False):
             raise ConnectionFailed("a shared producer is opening, and may be refused; try again")
         try:
             entered = self._access.enter(grant, returning=name in self._reserved)
@@ -86,7 +86,7 @@ class ProducerAdmission:
             self.forget_displaced()
         elif before.claimant:
             timer = asyncio.get_running_loop().call_later(self._grace_s, self.forget_displaced)
-            self._displaced = before, timer
+            self.displaced = before, timer
         try:
             if entered.fenced:
                 self._end_fenced(entered.fenced)
@@ -112,9 +112,9 @@ class ProducerAdmission:
         if self._close_error is not None:
             return  # the next owner must wait for it to reconnect
         promoted = self._access.leave(grant, permanently=permanently)
-        if self._displaced is not None and self._access.state is not AccessState.SHARED:
+        if self.displaced is not None and self._access.state is not AccessState.SHARED:
             if promoted is None:
-                self._access.restore(self._displaced[0])
+                self._access.restore(self.displaced[0])
             self.forget_displaced()
         self._record()
         if promoted is not None:
@@ -122,9 +122,9 @@ class ProducerAdmission:
 
     def forget_displaced(self) -> None:
         """Stop waiting for the shared producers to leave, so that a displaced one stays fenced."""
-        if self._displaced is not None:
-            self._displaced[1].cancel()
-            self._displaced = None
+        if self.displaced is not None:
+            self.displaced[1].cancel()
+            self.displaced = None
 
     def reserve(self, grant: ProducerGrant, grace_s: float) -> None:
         """Reserve a producer's access for up to `grace_s`, while it renews its credentials."""

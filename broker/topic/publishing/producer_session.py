@@ -4,90 +4,28 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Sequence
-from typing import Protocol
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
 
-from broker.api.requests import CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
+from broker.api.requests import Access, CredentialsEnded, OnEnded, OnReceipts, Pace, Receipt
 from broker.api.transactions import ProducerEpoch, TransactionInfo
-from broker.topic.publishing.confirmations import Confirmations
 from broker.topic.publishing.unordered_ids import Content
 from broker.topic.state.deduplication import Source
 from broker.topic.state.producer_access import ProducerGrant
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.entry import EntryHeader
-from magnetar.errors import AlreadyClosed, InvalidFrame, MagnetarError
+from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.runtime.network import Buffer
 from metadata.layouts import Layout
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
+if TYPE_CHECKING:
+    from broker.topic.publishing.batch import Batch
+    from broker.topic.publishing.publishing import Publishing
+
+Sources = tuple[Source, ...]
 _log = logging.getLogger(__name__)
-
-
-def logs_receipts() -> bool:
-    """Return whether `ProducerSession.settle` would log a receipt that has a request id."""
-    return _log.isEnabledFor(logging.DEBUG)
-
-
-class Throttle(Protocol):
-    @property
-    def on(self) -> bool: ...
-
-
-class PublishHost(Protocol):
-    """The members of `Publishing` that `ProducerSession` uses."""
-
-    layout: Layout
-    confirmations: Confirmations
-
-    @property
-    def throttle(self) -> Throttle: ...
-
-    @property
-    def name(self) -> str: ...
-
-    def publish_all(self, arrivals: Sequence[Arrival]) -> dict[ProducerSession, InvalidFrame]: ...
-
-    def producer_closed(
-        self, session: ProducerSession, *, permanently: bool, expected: bool = False
-    ) -> None: ...
-
-    def holds(self, session: ProducerSession) -> bool: ...
-
-    async def until_released(self, session: ProducerSession) -> None: ...
-
-    def pace_of(self, session: ProducerSession) -> Pace: ...
-
-    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source: ...
-
-    def sources_of(self, session: ProducerSession) -> tuple[Source, ...]: ...
-
-    @property
-    def restored_below(self) -> int: ...
-
-    async def restart_unless_resent(
-        self,
-        session: ProducerSession,
-        sequence_id: int,
-        is_resent: Callable[[Content], bool],
-        *,
-        delayed: bool,
-    ) -> bool: ...
-
-    @property
-    def policies(self) -> TopicPolicies: ...
-
-    def rate_debt_s(self) -> float: ...
-
-    async def first_ordinal_of(self, receipt: Receipt) -> int: ...
-
-    def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None: ...
-
-
-Arrival = tuple["ProducerSession", Buffer, EntryHeader | None]
-"""A session, and the arguments of its `publish`."""
-Arrived = tuple[Receipt, Buffer, EntryHeader]
-"""A validated batch whose write has not started."""
 
 
 class ProducerSession:
@@ -104,7 +42,7 @@ class ProducerSession:
         "closed",
         "grant",
         "has_delayed",
-        "has_turn",
+        "has_waited_for_memory",
         "held",
         "host",
         "is_counted",
@@ -117,7 +55,6 @@ class ProducerSession:
         "limits_payloads",
         "max_message_size_bytes",
         "may_send_dead_letters",
-        "next_bytes",
         "on_held_up",
         "on_outdated",
         "on_pace",
@@ -135,12 +72,12 @@ class ProducerSession:
 
     def __init__(
         self,
-        host: PublishHost,
+        host: Publishing,
         source: Source,
         grant: ProducerGrant,
         reply: OnReceipts,
         ended: OnEnded,
-        max_message_size_bytes: int,
+        access: Access,
     ) -> None:
         self.publishing = host
         self.source = source
@@ -149,11 +86,11 @@ class ProducerSession:
         self._ended = ended
         self.producer_epoch = source.epoch
         self.last_sequence_id = source.last_stored
-        self.max_message_size_bytes = max_message_size_bytes
+        self.max_message_size_bytes = host.host.policies.max_message_size_bytes
         self.receipts: deque[Receipt] = deque()
         """The unsent receipts, in the order of their batches. `settle` fills in each result."""
         self._flush_scheduled = False
-        self.held: deque[Arrived] = deque()
+        self.held: deque[Batch] = deque()
         """Batches that wait so that the producer's sequence ids are stored in order.
 
         Delayed and immediate batches go to different ledgers, whose writes can finish in any order.
@@ -162,9 +99,7 @@ class ProducerSession:
         """
         self.has_delayed = False
         """Whether it has sent a delayed batch. Until then, no batch is `held`."""
-        self.next_bytes = max_message_size_bytes
-        """The size of what the caller wants to publish next. Set it before asking `congested`."""
-        self.has_turn = False
+        self.has_waited_for_memory = False
         """Whether the next batch has waited for the memory budget, and need not wait again."""
         self.may_send_dead_letters = False
         self.is_exempt = False
@@ -184,14 +119,8 @@ class ProducerSession:
         store such a batch. Storing a later batch would then put the producer's messages out of
         order.
         """
-        self.stops_at_refusal = False
-        """Whether a refused batch bars the session, because its client would send it again."""
-        self.is_strict = False
-        """Whether batches are always deduplicated, and are never queued for the publish rate.
-
-        `strict_ids` relies on both. The caller waits for `rate_debt_s` instead. For the same
-        reason, the session is congested while it has `held` batches.
-        """
+        self.stops_at_refusal = access.stops_at_refusal
+        self.is_strict = access.is_strict
         self.host = self.protocol = ""
         self.client: ClientInfo | None = None
         self.is_counted = True
@@ -201,11 +130,10 @@ class ProducerSession:
         self.topic_created_ms = 0
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""
-        self.keeps_partition = False
+        self.keeps_partition = access.keeps_partition
         self.own_max_bytes = 0
         """If not 0, it replaces the policy `max_message_size_bytes` for this producer."""
-        self.limits_payloads = True
-        """Whether a `max_message_size_bytes` below the default also applies before compression."""
+        self.limits_payloads = access.limits_payloads
         self.outdated = False
         """Whether new batches are refused, because the topic has had another layout (Z1)."""
         self.on_outdated: Callable[[], None] = lambda: None
@@ -214,6 +142,10 @@ class ProducerSession:
         """Accept batches again, if this is the topic's layout."""
         self.layout, self.outdated = layout, False
         self.check_layout()
+
+    def keep_partition(self) -> None:
+        """Note that the producer would use this partition after a shrink, too."""
+        self.keeps_partition = True
 
     def check_layout(self) -> None:
         """Refuse new batches from now on, if the topic's layout is not the producer's."""
@@ -227,7 +159,7 @@ class ProducerSession:
 
     @property
     def stores_duplicates(self) -> bool:
-        return not self.publishing.policies.deduplication
+        return not self.policies.deduplication
 
     @property
     def topic(self) -> str:
@@ -248,25 +180,50 @@ class ProducerSession:
         """The number of batches whose receipts have not been sent."""
         return len(self.receipts)
 
-    def publish(self, batch: Buffer, header: EntryHeader | None = None) -> None:
-        """Accept one batch. Its receipt is sent later.
+    def unanswered(self) -> list[Any]:
+        """Return the `request` of each batch whose receipt has not been sent."""
+        return [receipt.request for receipt in self.receipts]
 
-        A closed session drops the batch. Raises InvalidFrame if the batch is malformed. The caller
-        must then end the stream. A handler that has encoded the batch with `wrap_foreign` passes
-        its `header`, so that it is not parsed and verified again.
+    def publish(
+        self, batch: Buffer, header: EntryHeader | None = None, request: object = None
+    ) -> bool:
+        """Accept one batch, and return whether it will get a receipt, which has its `request`.
+
+        A closed or barred session drops the batch. Raises InvalidFrame if the batch is malformed.
+        The caller must then end the stream. A handler that has encoded the batch with
+        `wrap_foreign` passes its `header`, so that it is not parsed and verified again.
         """
-        if malformed := self.publishing.publish_all([(self, batch, header)]):
-            raise malformed[self]
+        return self.publishing.appending.publish(self, batch, header, request)
+
+    def publish_or_end(
+        self, batch: Buffer, header: EntryHeader | None = None, request: object = None
+    ) -> None:
+        """Like `publish`, but an error ends only this session, and not its whole connection."""
+        try:
+            self.publishing.appending.publish(self, batch, header, request)
+        except InvalidFrame as error:
+            self.end(error)
+        except Exception:
+            _log.exception("%s: cannot handle a batch of %r", self.topic, self.producer_name)
+            self.end(ConnectionFailed("internal error in the broker; send the batch again"))
+
+    def bar(self) -> None:
+        """Drop all further batches, because they would overtake one that is not stored."""
+        self.barred = True
+
+    def must_wait(self, size_bytes: int) -> bool:
+        """Return whether the caller must await `ready` before it publishes so many bytes."""
+        return self.publishing.backpressure.must_wait(self, size_bytes)
 
     @property
     def congested(self) -> bool:
-        """Whether the caller must await `ready()` before it reads the next batch."""
-        return self.publishing.holds(self)
+        """Whether the session must wait for its topic, whatever the memory budget allows."""
+        return self.publishing.backpressure.must_wait(self, 0)
 
     @property
     def is_limited(self) -> bool:
         """Whether the session is `congested`, or a publish rate applies to it."""
-        return self.publishing.holds(self) or self.publishing.throttle.on
+        return self.publishing.throttle.on or self.publishing.backpressure.must_wait(self, 0)
 
     @property
     def pace(self) -> Pace:
@@ -277,9 +234,10 @@ class ProducerSession:
         return self.publishing.source_of(self, delayed=delayed)
 
     @property
-    def sources(self) -> tuple[Source, ...]:
+    def sources(self) -> Sources:
         """This producer's state in the log, and in the schedule if it has delayed a batch."""
-        return self.publishing.sources_of(self)
+        in_schedule = self.publishing.scheduled_source(self.source.name)
+        return (self.source,) if in_schedule is None else (self.source, in_schedule)
 
     @property
     def restored_below(self) -> int:
@@ -296,12 +254,12 @@ class ProducerSession:
 
     @property
     def policies(self) -> TopicPolicies:
-        return self.publishing.policies
+        return self.publishing.host.policies
 
     @property
     def rate_debt_s(self) -> float:
         """The time until the topic's publish rate has paid for the batches stored so far."""
-        return self.publishing.rate_debt_s()
+        return self.publishing.throttle.debt_s()
 
     async def first_ordinal_of(self, receipt: Receipt) -> int:
         """Return where the original of a duplicate begins, or -1 if it was deleted."""
@@ -311,12 +269,12 @@ class ProducerSession:
         """Return this producer epoch's open transaction in this topic."""
         return self.publishing.transaction_of(producer)
 
-    async def ready(self) -> None:
-        """Wait until the topic can take more batches.
+    async def ready(self, size_bytes: int = 0) -> None:
+        """Wait until the topic can take more batches, and the memory budget so many bytes.
 
         Raises AlreadyClosed if the session has ended.
         """
-        await self.publishing.until_released(self)
+        await self.publishing.backpressure.until_released(self, size_bytes)
         if self.closed:
             raise AlreadyClosed("the producer's session ended")
 
@@ -343,14 +301,10 @@ class ProducerSession:
             )
         if not self._flush_scheduled and self.receipts[0] is receipt:
             self._flush_scheduled = True
-            self.publishing.confirmations.send_soon(self._send_receipts)
+            self.publishing.turn.next.call(self.flush)
 
     def flush(self) -> None:
         """Send the completed receipts in order, stopping at the first pending receipt."""
-        self.publishing.confirmations.count_now()
-        self._send_receipts()
-
-    def _send_receipts(self) -> None:
         self._flush_scheduled = False
         if self.closed:
             return
@@ -367,6 +321,11 @@ class ProducerSession:
             self._held_up = reason
             if reason:
                 self.on_held_up(reason)
+
+    def finish(self) -> None:
+        """Close the session because its client has closed the producer, and resends nothing."""
+        self.is_finished = not self.receipts
+        self.close(permanently=True)
 
     def close(self, *, permanently: bool = False) -> None:
         """Close the session from the client's side.

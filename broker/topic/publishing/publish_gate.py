@@ -41,7 +41,7 @@ class Quota(Protocol):
 class PublishGate:
     """Decides in constant time whether a topic accepts a batch.
 
-    It calls `release` when waiting producers may continue.
+    It calls `release` whenever producers must check again whether they may publish.
     """
 
     def __init__(
@@ -118,6 +118,7 @@ class PublishGate:
         delayed messages to deliver.
         """
         self._refusing = True
+        self._release()
 
     async def terminate(
         self,
@@ -136,6 +137,7 @@ class PublishGate:
                 self._terminate(drained, get_refusal)
             )
             self._terminating.add_done_callback(self._decided)
+            self._release()
         return await shield(self._terminating)
 
     async def _terminate(

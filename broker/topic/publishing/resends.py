@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from broker.api.requests import Receipt
 from broker.topic.publishing.producer_session import ProducerSession
-from broker.topic.state.deduplication import BatchInFlight, Source
+from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
 from magnetar.entry import EntryHeader, EntryView, Flag
 from magnetar.errors import SequenceOverlap
@@ -30,7 +30,7 @@ def settle_if_known(
     try:
         known = source.check(first, last, ids)
     except SequenceOverlap as error:
-        session.barred = True
+        session.bar()
         overlap = error
         if source.in_flight:
             # Respond only when the overlap is durable, since the producer then drops that part.
@@ -42,10 +42,10 @@ def settle_if_known(
         return True
     if known is None:
         return False
-    if isinstance(known, BatchInFlight):
-        known.waiting.append(lambda _place: _settle(session, receipt, source, header))
-    else:
+    if isinstance(known, StoredBatch):
         _settle(session, receipt, source, header)
+    else:
+        known.waiting.append(lambda _place: _settle(session, receipt, source, header))
     return True
 
 

@@ -34,6 +34,8 @@ class StorageWatch:
         self._pending_bytes = pending_bytes
         self._report = report
         self._timer: asyncio.TimerHandle | None = None
+        self.is_watching = False
+        """Whether a check is due, so that an append need not call `appended`."""
         self._reported = ""
         self._was_blocked = False
         self._confirmed_before = self._confirmed()
@@ -42,13 +44,15 @@ class StorageWatch:
         return self._log.managed.last_confirmed, self._log.managed.schedule.last_confirmed
 
     def appended(self) -> None:
-        """Start the periodic check for blocked writes. Call this in each turn with an append."""
-        if self._timer is None:
+        """Start the periodic check for blocked writes. Call this after an append."""
+        if not self.is_watching:
+            self.is_watching = True
             self._confirmed_before = self._confirmed()
             self._timer = asyncio.get_running_loop().call_later(REPORT_AFTER_S, self._check)
 
     def _check(self) -> None:
         self._timer = None
+        self.is_watching = False
         reason = self._log.managed.blocked_reason or ""
         is_new = bool(reason) and not self._was_blocked
         self._was_blocked = bool(reason)

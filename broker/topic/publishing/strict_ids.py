@@ -29,7 +29,7 @@ class StaleEpoch(MagnetarError):
 
 
 def last_pushed(sources: Sequence[Source]) -> int:
-    return max(map(_LAST_PUSHED, sources))
+    return sources[0].last_pushed if len(sources) == 1 else max(map(_LAST_PUSHED, sources))
 
 
 def predates_restore(sources: Sequence[Source], restored_below: int) -> bool:

@@ -15,7 +15,8 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from broker.topic.publishing.producer_session import Arrived, ProducerSession
+from broker.topic.publishing.batch import Batch
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.rates.rate import Limit, Rate
 from broker.topic.rates.tenant_quota import TenantQuota
 from magnetar.runtime.clock import Clock
@@ -38,7 +39,7 @@ class PublishThrottle:
         policies: TopicPolicies,
         tenant: TenantQuota,
         clock: Clock,
-        admit: Callable[[ProducerSession, Arrived], None],
+        admit: Callable[[Batch], None],
         release: Callable[[], None],
     ) -> None:
         self._clock = clock
@@ -50,8 +51,8 @@ class PublishThrottle:
         self._tenant_taken = (0, 0)
         """The value of `taken` in the tenant's rate after `_paid` was charged."""
         self.on = bool(self.limits)
-        self.waiting: dict[ProducerSession, deque[Arrived]] = {}
-        self._paid: Arrived | None = None
+        self.waiting: dict[ProducerSession, deque[Batch]] = {}
+        self._paid: Batch | None = None
         """The next batch to admit, if it has already been charged to the rate limit."""
         self._timer: asyncio.TimerHandle | None = None
         self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
@@ -76,9 +77,10 @@ class PublishThrottle:
         self._serve()
         return True
 
-    def submit(self, session: ProducerSession, arrived: Arrived) -> None:
+    def submit(self, batch: Batch) -> None:
         """Admit the batch now, or when the rate allows it."""
-        self.waiting.setdefault(session, deque()).append(arrived)
+        session = batch.session
+        self.waiting.setdefault(session, deque()).append(batch)
         if self._timer is None:
             self._serve()
         if session in self.waiting:
@@ -112,8 +114,7 @@ class PublishThrottle:
 
     def _refund(self) -> None:
         if self._paid is not None:
-            _, batch, header = self._paid
-            self.charge(-header.count, -len(batch))
+            self.charge(-self._paid.count, -len(self._paid.body))
             self._paid = None
 
     def _serve(self) -> None:
@@ -121,20 +122,21 @@ class PublishThrottle:
         while self.waiting:
             session, batches = next(iter(self.waiting.items()))
             if self._paid is None:
-                _, batch, header = self._paid = batches[0]
-                self.charge(header.count, len(batch))
+                self._paid = batches[0]
+                self.charge(self._paid.count, len(self._paid.body))
                 self._tenant_taken = self._tenant_rate.taken
             now_s = self._clock.monotonic_s()
             of_tenant_s = self._tenant_rate.wait_for_s(self._tenant_taken, now_s)
             if wait_s := max(self._rate.wait_s(0, now_s), of_tenant_s):
                 break
-            arrived, self._paid = batches.popleft(), None
+            batch = batches.popleft()
+            self._paid = None
             del self.waiting[session]
             if batches:
                 self.waiting[session] = batches
             else:
                 self._release()
-            self._admit(session, arrived)
+            self._admit(batch)
         self._serve_in(wait_s)
 
     def _serve_in(self, wait_s: float) -> None:

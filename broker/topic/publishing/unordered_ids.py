@@ -34,10 +34,6 @@ class UnorderedIds:
         """Whether a batch may be one that an earlier session stored. Those come before new ones."""
         return 0 <= self._highest < self._first_new
 
-    def is_repeated(self, last: int) -> bool:
-        """Return whether `range_of` needs to know if a batch with this highest id is stored."""
-        return last <= self._highest
-
     def range_of(
         self,
         source: Source,

@@ -109,6 +109,7 @@ class BacklogQuota:
         self._over_bytes = False
         self._closed = False
         self._logged_over = False
+        self._was_over = False
         self._logged_evicted = 0
         self._held = False
         self.evicted: dict[str, int] = {}
@@ -265,7 +266,8 @@ class BacklogQuota:
                 _log.warning("%s", self._problem_text())
             else:
                 _log.info("%s: the backlog is within its quota again", self._host.name)
-        if held != self._held:
+        if held != self._held or self._over != self._was_over:
+            self._was_over = self._over
             self._host.release_producers()
         if self._host.policies.expiry_suspended:
             return

@@ -27,8 +27,8 @@ class MemoryUser(Protocol):
     def reduce(self) -> None:
         """Start flushing the memtable to the bookies, to free memory."""
 
-    def resume_producers(self) -> None:
-        """Resume the producers that were paused."""
+    def congestion_changed(self) -> None:
+        """Pause or resume the topic's producers."""
 
 
 class ScheduleMemory:
@@ -86,16 +86,17 @@ class ScheduleMemory:
 
     def _set(self, user: MemoryUser, size_bytes: int) -> None:
         was_full = self.full
-        self.used_bytes += size_bytes - self._users.pop(user, 0)
+        had_bytes = self._users.pop(user, 0)
+        self.used_bytes += size_bytes - had_bytes
         if size_bytes:
             self._users[user] = size_bytes
         if self.full and not was_full:
             self._warn()
-        if was_full and not self.full:
+        if was_full != self.full:
             for one in (user, *self._users):
-                one.resume_producers()
-        elif was_full and not size_bytes:
-            user.resume_producers()  # it has left `_users`, so it would not be resumed later
+                one.congestion_changed()
+        elif was_full and bool(size_bytes) != bool(had_bytes):
+            user.congestion_changed()
 
     def _warn(self) -> None:
         now_s = self._clock.monotonic_s()

@@ -257,8 +257,8 @@ class Schedule:
         """
         return self._memory.full and self.core.memory_bytes > 0
 
-    def resume_producers(self) -> None:
-        """Resume producers that were held back."""
+    def congestion_changed(self) -> None:
+        """Make producers check again whether they are held back."""
         self._host.release_producers()
 
     @property

@@ -21,10 +21,10 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import fields
 from operator import attrgetter
+from typing import Protocol
 
 from broker.topic.state.state_records import SourceProgress, StoredBatch
 from ledger.position import Position
-from magnetar.entry import EntryHeader, Flag
 from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
 
 CERTAIN_BATCHES = 1_024
@@ -43,20 +43,17 @@ PACKED_BATCHES_PER_CALL = 8_000
 _COLUMNS = [attrgetter(field.name) for field in fields(StoredBatch)]
 
 
-class BatchInFlight:
-    """A batch that is being written.
+class BatchInFlight(Protocol):
+    """A batch that is being written. Its sequence ids are -1 if they do not count.
 
     Once the batch is stored, the callbacks in `waiting` are called with its position.
     """
 
-    __slots__ = ("count", "first", "last", "transaction_id", "waiting")
-
-    def __init__(self, first: int, last: int, count: int = 0) -> None:
-        self.count = count
-        self.first = first
-        self.last = last
-        self.transaction_id = 0
-        self.waiting: list[Callable[[Position], None]] = []
+    first: int
+    last: int
+    count: int
+    transaction_id: int
+    waiting: list[Callable[[Position], None]]
 
 
 class Source:
@@ -197,15 +194,11 @@ class Source:
                     " with a new sequence id"
                 )
 
-    def push_batch(self, header: EntryHeader) -> BatchInFlight:
-        """Record that this batch is being written, with its sequence ids if they count."""
-        if header.flags & Flag.NO_DEDUPLICATION:
-            pending = BatchInFlight(-1, -1)
-        else:
-            self.last_pushed = last = header.last_sequence_id
-            pending = BatchInFlight(header.first_sequence_id, last, header.count)
-        self.in_flight.append(pending)
-        return pending
+    def push(self, batch: BatchInFlight) -> None:
+        """Record that this batch is being written."""
+        if batch.last >= 0:
+            self.last_pushed = batch.last
+        self.in_flight.append(batch)
 
     def overlapping(self, first: int, last: int) -> list[StoredBatch]:
         """Return the remembered batches with sequence ids between `first` and `last`, oldest

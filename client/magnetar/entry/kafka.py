@@ -75,7 +75,7 @@ def encode(header: BatchHeader, stored: bytes | memoryview) -> bytes:
 def header_of(batch: bytes | memoryview) -> BatchHeader:
     """Return the header of exactly one batch, without verifying it. Raises InvalidFrame."""
     if len(batch) >= HEADER.size:
-        header = BatchHeader._make(HEADER.unpack_from(batch))
+        header = tuple.__new__(BatchHeader, HEADER.unpack_from(batch))  # faster than `_make`
         if header.magic == MAGIC and SIZE_FROM + header.size_bytes == len(batch):
             return header
     raise InvalidFrame("invalid Kafka batch: expected exactly one batch with magic number 2")

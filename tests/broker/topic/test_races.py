@@ -41,12 +41,14 @@ async def test_a_producer_opens_only_when_the_names_last_batch_is_stored() -> No
         node = await made.broker()
         first = await Publisher.open(node, "p")
         log = (await node.topic()).log.managed
-        append_all, held = log.append_all, []
+        submit, held = log.submit, []
 
-        def hold(bodies, on_done) -> None:
-            append_all(bodies, lambda *outcome: held.append((on_done, outcome)))
+        def hold(append) -> None:
+            on_done = append.on_done
+            append.on_done = lambda *outcome: held.append((on_done, outcome))
+            submit(append)
 
-        log.append_all = hold  # type: ignore[method-assign]
+        log.submit = hold  # type: ignore[method-assign]
         first.session.publish(first.batch(b"1"))
         first.session.publish(first.batch(b"2"))
         await eventually(lambda: len(held) == 2)

@@ -130,9 +130,8 @@ class Intake:
             producer.session.protocol = MQTT
             producer.session.is_exempt = True  # clients are refused at PUBLISH and CONNECT
         session = producer.session
-        session.next_bytes = size_bytes
-        while session.congested and not session.closed:
-            await session.ready()
+        while session.must_wait(size_bytes) and not session.closed:
+            await session.ready(size_bytes)
         if session.closed:
             return await self._store(messages, size_bytes)
         if self._is_stopped:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from io import BytesIO
 from random import Random
@@ -14,7 +15,7 @@ from kafka.partitioner import murmur2 as their_murmur2
 from kio.index import load_request_schema, load_response_schema
 from kio.serial import entity_reader, entity_writer
 
-from broker.protocols.kafka import single_batch
+from broker.protocols.kafka import produce_codec
 from broker.protocols.kafka.apis import APIS, Header, parse_request
 from broker.protocols.kafka.codec import MAX_ITEMS, Reader, decode, encode
 from broker.protocols.kafka.configs import ProduceRules
@@ -71,38 +72,42 @@ def test_damaged_requests_and_batches_are_refused_or_readable(seed):
 
 
 @pytest.mark.parametrize("transactional_id", [None, "", "größe", "x" * 126, "x" * 127])
-@pytest.mark.parametrize("name", ["", "t", "t" * 126, "t" * 127])
-def test_a_request_with_a_single_batch_is_decoded_as_by_the_codec(transactional_id, name):
-    topic = records.ProduceTopic(name, [records.ProducePartition(7, b"r" * 130)])
-    request = records.ProduceRequest(transactional_id, -1, 500, [topic])
-    whole = encoded(request, single_batch.VERSION, True)
+@pytest.mark.parametrize("name", ["", "t" * 126, "t" * 127])
+def test_a_produce_request_is_decoded_as_by_the_codec(transactional_id, name):
+    parts = [records.ProducePartition(size, b"r" * size) for size in (130, 0, 5)]
+    topics = [records.ProduceTopic(name, parts), records.ProduceTopic("u", parts[1:])]
+    request = records.ProduceRequest(transactional_id, -1, 500, topics)
+    whole = encoded(request, produce_codec.VERSION, True)
     has_short_names = max(len(name), len(transactional_id or "")) < 127
-    assert single_batch.decode_request(whole, 0) == (request if has_short_names else None)
+    assert produce_codec.decode_request(whole, 0) == (request if has_short_names else None)
 
     for at in range(len(whole)):
         changed = [whole[:at] + bytes([byte]) + whole[at + 1 :] for byte in (0, 1, 2, 3, 0x80)]
         for damaged in (whole[:at], *changed):
-            if (found := single_batch.decode_request(damaged, 0)) is not None:
-                assert found == decode(type(request), single_batch.VERSION, True, Reader(damaged))
+            found = None
+            with suppress(InvalidFrame):
+                found = produce_codec.decode_request(damaged, 0)
+            if found is not None:
+                assert found == decode(type(request), produce_codec.VERSION, True, Reader(damaged))
 
 
 @pytest.mark.parametrize(
-    ("name", "more", "copies", "is_single"),
+    ("name", "more", "copies", "is_fast"),
     [
         ("größe", {}, (1, 1), True),
         ("t" * 126, {}, (1, 1), True),
-        ("t" * 127, {}, (1, 1), False),
+        ("t" * 127, {}, (1, 1), True),
         ("t", {"message": ""}, (1, 1), False),
         ("t", {"record_errors": [records.RecordError()]}, (1, 1), False),
-        *[("t", {}, copies, False) for copies in ((0, 1), (1, 0), (2, 1), (1, 2))],
+        *[("t", {}, copies, True) for copies in ((0, 1), (1, 0), (2, 1), (1, 200))],
     ],
 )
-def test_a_response_for_a_single_batch_is_encoded_as_by_the_codec(name, more, copies, is_single):
+def test_a_produce_response_is_encoded_as_by_the_codec(name, more, copies, is_fast):
     partitions = [records.ProducedPartition(1, 2, 3, 4, 5, **more)] * copies[1]
     response = records.ProduceResponse([records.ProducedTopic(name, partitions)] * copies[0], 6)
 
-    expected = encoded(response, single_batch.VERSION, True) if is_single else None
-    assert single_batch.encode_response(response) == expected
+    expected = encoded(response, produce_codec.VERSION, True) if is_fast else None
+    assert produce_codec.encode_response(response) == expected
 
 
 def test_unknown_tagged_fields_are_skipped():

@@ -6,7 +6,7 @@ import pytest
 
 from broker.protocols.kafka.delays import DELAY, DELIVER_AT
 from broker.protocols.kafka.errors import Code
-from broker.topic.publishing.publishing import Publishing
+from broker.topic.publishing.decisions import Decisions
 from magnetar.entry import kafka
 from tests.broker.protocols.kafka.fuzz import COMPRESSIONS, RECORDS
 from tests.broker.protocols.kafka.raw import connected
@@ -153,7 +153,7 @@ async def test_the_next_owner_completes_a_half_stored_batch(raw, allow, loaded, 
     await allow(True)
     mixed, following = numbered(first, "ldd"), numbered((first + 3) & MAX_SEQUENCE, "l")
     with monkeypatch.context() as patch:
-        patch.setattr(Publishing, "_resume_held", lambda *_: None)
+        patch.setattr(Decisions, "_resume_held", lambda *_: None)
         raw.send(wire.produce("t", mixed))
         await eventually(lambda: loaded().schedule.count == 2)
         loaded().abandon()

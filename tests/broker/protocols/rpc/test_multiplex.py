@@ -82,12 +82,17 @@ async def test_a_full_call_is_followed_by_another(calls, monkeypatch):
         assert calls["Multiplex"] == 3
 
 
+def block(patch, publishing) -> None:
+    patch.setattr(publishing.backpressure, "must_wait", lambda *_: True)
+    patch.setattr(publishing.backpressure, "_blocks", lambda _session: True)
+
+
 async def test_a_blocked_producer_holds_up_no_other_and_loses_nothing(monkeypatch):
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         blocked, other = [await client.create_producer(name) for name in (TOPIC, "other")]
         publishing = (await broker.node.topic()).publishing
         with monkeypatch.context() as patch:
-            patch.setattr(publishing, "holds", lambda _session: True)
+            block(patch, publishing)
             tickets = await blocked.send_many([bytes(1 << 20)] * (3 * WINDOW_BYTES >> 20))
             await eventually(lambda: blocked._stream.substream._send_window <= 0)
 
@@ -102,7 +107,7 @@ async def test_a_message_of_a_blocked_producer_times_out_after_an_idle_time(monk
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         producer = await client.create_producer(TOPIC, send_timeout_millis=50)
         await eventually(lambda: len(producer._writer_woken) == 1)
-        monkeypatch.setattr((await broker.node.topic()).publishing, "holds", lambda _session: True)
+        block(monkeypatch, (await broker.node.topic()).publishing)
 
         with pytest.raises(OperationTimeout, match="not acknowledged"):
             await asyncio.wait_for(producer.send(b"x"), 30)

@@ -109,10 +109,10 @@ async def test_a_closing_topic_is_not_congested_or_its_own_producers_would_spin(
         topic = await node.topic()
 
         with node.broker.memory.writes.holding("public", 1 << 30):
-            assert publisher.session.congested
+            assert publisher.session.must_wait(1 << 20)
             topic.closing = True
-            await publisher.session.ready()
-            assert not publisher.session.congested
+            await publisher.session.ready(1 << 20)
+            assert not publisher.session.must_wait(1 << 20)
 
         topic.closing = False
 

@@ -6,7 +6,6 @@ import pytest
 
 from broker.api.requests import ChecksumMismatch, InitialPosition
 from broker.settings import BrokerLimits
-from broker.topic.publishing.arrivals import MAX_BYTES, Arrivals
 from broker.topic.publishing.batch_checks import verified_header
 from magnetar.errors import ConnectionFailed, MessageTooLarge
 from tenants.policies import TopicPolicies
@@ -23,7 +22,6 @@ async def test_a_refused_a_repeated_and_a_damaged_batch_affect_only_their_produc
         subscriber = await Subscriber.open(node, topic=topic)
         good, large, damaged = [await Publisher.open(node, name, topic=topic) for name in "abc"]
         first = good.batch(b"a0")
-        arrivals = Arrivals()
 
         for publisher, batch in [
             (good, first),
@@ -35,8 +33,7 @@ async def test_a_refused_a_repeated_and_a_damaged_batch_affect_only_their_produc
             (damaged, damaged.batch(b"c2")),
             (good, good.batch(b"a1")),
         ]:
-            arrivals.add(publisher.session, batch)
-        arrivals.publish()
+            publisher.session.publish_or_end(batch)
         await eventually(lambda: len(good.receipts) == 3)
 
         assert await subscriber.receive(4) == [b"a0", b"c0", b"b1", b"a1"]
@@ -53,25 +50,12 @@ async def test_each_topic_gets_its_batches_as_one_add():
         for publisher in publishers[:2]:
             await publisher.publish(b"opens the ledger")
         made.ground.bookies.adds.clear()
-        arrivals = Arrivals()
 
         for publisher in publishers:
-            arrivals.add(publisher.session, publisher.batch(b"m"))
-        arrivals.publish()
+            publisher.session.publish_or_end(publisher.batch(b"m"))
         await eventually(lambda: all(publisher.receipts for publisher in publishers[2:]))
 
         assert [add.count for name, add in made.ground.bookies.adds if name == "k1"] == [5, 5]
-
-
-async def test_collected_batches_are_published_before_they_grow_large():
-    async with world() as made:
-        publisher = await Publisher.open(await made.broker())
-        arrivals = Arrivals()
-
-        for _ in range(3):
-            arrivals.add(publisher.session, publisher.batch(bytes(MAX_BYTES // 2)))
-
-        assert publisher.session.outstanding == 2
 
 
 async def test_a_checkpoint_that_a_group_triggers_has_the_sequence_ids_of_all_its_batches():
@@ -80,10 +64,8 @@ async def test_a_checkpoint_that_a_group_triggers_has_the_sequence_ids_of_all_it
         node = await made.broker(limits=limits)
         publishers = [await Publisher.open(node, f"p{number}") for number in range(15)]
         batches = [publisher.batch(b"m") for publisher in publishers]
-        arrivals = Arrivals()
         for publisher, batch in zip(publishers, batches, strict=True):
-            arrivals.add(publisher.session, batch)
-        arrivals.publish()
+            publisher.session.publish_or_end(batch)
         state = (await node.topic()).state
         await eventually(lambda: state.checkpoint_position.entry_id == 14)
         await made.kill(node)
@@ -97,7 +79,7 @@ async def test_a_checkpoint_that_a_group_triggers_has_the_sequence_ids_of_all_it
         assert await subscriber.receive(16) == [b"m"] * 15 + [b"last"]
 
 
-async def test_an_internal_error_leaves_no_producer_without_an_answer(monkeypatch):
+async def test_an_internal_error_ends_only_its_own_producer(monkeypatch):
     async with world() as made:
         node = await made.broker()
         earlier, failing, later = [await Publisher.open(node, name) for name in "abc"]
@@ -109,15 +91,12 @@ async def test_an_internal_error_leaves_no_producer_without_an_answer(monkeypatc
                 raise MemoryError
             return verified_header(batch, max_bytes)
 
-        monkeypatch.setattr("broker.topic.publishing.publishing.verified_header", verify)
-        arrivals = Arrivals()
-        arrivals.add(earlier.session, earlier.batch(b"a0"))
-        arrivals.add(failing.session, fatal)
-        arrivals.add(later.session, later.batch(b"c0"))
-        arrivals.add(other.session, other.batch(b"d0"))
-        arrivals.publish()
+        monkeypatch.setattr("broker.topic.publishing.appending.verified_header", verify)
+        earlier.session.publish_or_end(earlier.batch(b"a0"))
+        failing.session.publish_or_end(fatal)
+        later.session.publish_or_end(later.batch(b"c0"))
+        other.session.publish_or_end(other.batch(b"d0"))
 
-        for publisher in (earlier, failing, later):
-            assert [type(error) for error in publisher.ended] == [ConnectionFailed]
-        await eventually(lambda: len(other.receipts) == 1)
-        assert (await Publisher.open(node, "a")).session.last_sequence_id == 0
+        assert [type(error) for error in failing.ended] == [ConnectionFailed]
+        await eventually(lambda: all(len(one.receipts) == 1 for one in (earlier, later, other)))
+        assert (await Publisher.open(node, "b")).session.last_sequence_id == -1

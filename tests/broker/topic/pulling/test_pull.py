@@ -227,12 +227,12 @@ async def test_a_call_that_is_given_up_loses_nothing_and_counts_nothing() -> Non
         waiting = asyncio.ensure_future(puller.pull(10, wait_s=30))
         await settle()
 
-        receipt = publisher.session.publish(publisher.batch(b"a"))
+        is_accepted = publisher.session.publish(publisher.batch(b"a"))
         await eventually(lambda: bool(publisher.receipts))
         waiting.cancel()  # as the message arrives, or just before
         await asyncio.gather(waiting, return_exceptions=True)
 
-        assert receipt is None
+        assert is_accepted
         assert await other.pull(10, wait_s=5) == [b"a"]
         assert other.counts == [0]
 

@@ -18,13 +18,13 @@ class Schedule:
 
     memory_bytes: int = 0
     is_reducing: bool = False
-    resumed: int = 0
+    notified: int = 0
 
     def reduce(self) -> None:
         self.is_reducing = True
 
-    def resume_producers(self) -> None:
-        self.resumed += 1
+    def congestion_changed(self) -> None:
+        self.notified += 1
 
 
 def test_topics_with_delayed_messages_are_held_while_there_are_too_many() -> None:
@@ -72,10 +72,11 @@ def test_producers_go_on_where_nothing_is_in_memory_though_others_fill_it() -> N
         schedule.memory_bytes = size_bytes
         memory.changed(schedule)
 
+    small.notified = large.notified = 0
     small.memory_bytes = 0
     memory.changed(small)
 
-    assert memory.full and (small.resumed, large.resumed) == (1, 0)
+    assert memory.full and (small.notified, large.notified) == (1, 0)
 
 
 def test_of_compressed_batches_what_comes_out_of_them_counts_as_well() -> None:

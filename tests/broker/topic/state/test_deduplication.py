@@ -13,8 +13,9 @@ from magnetar.errors import InvalidArgument, SequenceOverlap
 
 
 def push(source, first: int, last: int):
-    ids = SimpleNamespace(flags=0, first_sequence_id=first, last_sequence_id=last, count=0)
-    return source.push_batch(ids)
+    batch = SimpleNamespace(first=first, last=last, count=0, transaction_id=0, waiting=[])
+    source.push(batch)
+    return batch
 
 
 def stored_up_to(sources: Deduplication, name: str, last: int) -> None:

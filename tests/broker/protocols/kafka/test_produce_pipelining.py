@@ -25,13 +25,16 @@ class Pipeline:
 
     def __init__(self) -> None:
         self.at_once = 0
+        self.is_reading = False
 
     async def produce(self, *contents: bytes) -> list[tuple[int, int]]:
         """Pass all requests before any is stored. Return the error and the offset of each."""
         requests = [wire.produce("t", content) for content in contents]
         header = wire.header_for(requests[0])
+        self.is_reading = True
         for request in requests:
             self.connection.data_received(wire.request_frame(header, request))
+        self.is_reading = False
         responses = [wire.parse_response(header, await self.raw.frame()) for _ in requests]
         results = [response.topics[0].partitions[0] for response in responses]
         return [(result.error, result.base_offset) for result in results]
@@ -41,19 +44,19 @@ class Pipeline:
 async def pipeline(node, raw, monkeypatch):
     """A connection whose producer 9 has stored its sequence number 0 in `t`."""
     made = Pipeline()
-    connection_made, produce_at_once = KafkaConnection.connection_made, Producers.produce_at_once
+    connection_made, begin = KafkaConnection.connection_made, Producers.begin
 
     def remember(connection, transport):
         made.connection = connection
         connection_made(connection, transport)
 
     def count(producers, request):
-        pending = produce_at_once(producers, request)
-        made.at_once += pending is not None
+        pending = begin(producers, request)
+        made.at_once += made.is_reading and not pending.unsubmitted
         return pending
 
     monkeypatch.setattr(KafkaConnection, "connection_made", remember)
-    monkeypatch.setattr(Producers, "produce_at_once", count)
+    monkeypatch.setattr(Producers, "begin", count)
     async with connected(node.kafka_address) as made.raw:
         assert not (await made.raw.produce("t", numbered(0))).error
         yield made

@@ -1,0 +1,62 @@
+"""The one object that stands for a producer's batch, from its arrival to its receipt."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from broker.api.requests import Receipt
+from ledger.append import OnAppendedMany
+from ledger.position import Position
+from magnetar.entry import EntryHeader, Flag
+
+if TYPE_CHECKING:
+    from broker.topic.publishing.producer_session import ProducerSession
+
+
+class Batch(Receipt):
+    """A receipt that is also the log's `PendingEntry` and its source's `BatchInFlight`.
+
+    `body` is what the producer sent, and from the append on, the whole entry. It is emptied as
+    soon as it is not needed, because a receipt can wait long for its client.
+    """
+
+    __slots__ = (
+        "append_time_ms",
+        "began_s",
+        "body",
+        "first",
+        "header",
+        "last",
+        "on_done",
+        "session",
+        "size_bytes",
+        "transaction_id",
+        "waiting",
+    )
+    append_time_ms: int
+    began_s: float
+    on_done: OnAppendedMany
+    size_bytes: int
+
+    def __init__(
+        self, session: ProducerSession, body: bytes, header: EntryHeader, request: object
+    ) -> None:
+        self.session = session
+        self.body = body
+        self.header = header
+        self.request = request
+        self.first_sequence_id = header.first_sequence_id
+        self.count = header.count
+        if header.flags & Flag.NO_DEDUPLICATION:
+            self.first = self.last = -1
+        else:
+            self.first = header.first_sequence_id
+            self.last = header.last_sequence_id
+        self.transaction_id = self.ledger_id = 0
+        self.entry_id = self.first_ordinal = -1
+        self.error = None
+        self.settled = self.scheduled = False
+        self.request_id = ""
+        self.parts = ()
+        self.waiting: list[Callable[[Position], None]] = []
