@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +11,8 @@ from typing import Final
 
 BUSY: Final = 0.85
 """The share of the time from which a thread, the disk or all cores count as busy."""
+IDLE_CHECK_S: Final = 0.25
+IDLE_CHECKS: Final = 20
 TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
@@ -17,6 +20,15 @@ def idle_s() -> float:
     """Return how long the average core has been idle or has waited for a disk."""
     fields = Path("/proc/stat").read_text().split(maxsplit=6)
     return (int(fields[4]) + int(fields[5])) / TICKS_PER_S / (os.cpu_count() or 1)
+
+
+def wait_until_idle() -> None:
+    """Wait a few seconds at most while a system still frees the space of an earlier run."""
+    for _ in range(IDLE_CHECKS):
+        before_s = idle_s()
+        time.sleep(IDLE_CHECK_S)
+        if idle_s() - before_s > BUSY * IDLE_CHECK_S:
+            return
 
 
 def disk_busy_s(folder: Path) -> float:

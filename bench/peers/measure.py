@@ -6,8 +6,9 @@ import os
 import sys
 import time
 from array import array
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 from typing import Final, NamedTuple
@@ -25,6 +26,7 @@ from server.local.processes import Child, ProcessFailed, start
 
 WARM_UP_S: Final = 1.5
 MAX_CATCH_UP_S: Final = 5
+TOPICS_AT_ONCE: Final = 16
 LIMIT_S: Final = 120.0
 
 
@@ -139,8 +141,8 @@ def measure(
     is_consumed = workload.subscriptions and not workload.drained
     counted = Counter.CONSUMED if is_consumed else Counter.CONFIRMED
     with ExitStack() as stack:
-        for name in workload.topic_names(topic):
-            stack.enter_context(system.topic(name, workload.partitions))
+        stack.enter_context(_topics(system, workload.topic_names(topic), workload.partitions))
+        bottleneck.wait_until_idle()
         stack.callback(run.set_phase, Phase.ENDED)
         if is_consumed:
             run.start("consumer", stack)
@@ -176,6 +178,25 @@ def measure(
     if latencies_ns["producer"]:
         figures["confirmation_p50_ms"] = round(median(latencies_ns["producer"]) / 1e6, 2)
     return Measured(figures, latencies_ns)
+
+
+@contextmanager
+def _topics(system: System, names: Sequence[str], partitions: int) -> Iterator[None]:
+    """Create the topics and delete them afterwards, several at a time."""
+    stacks = [ExitStack() for _ in names]
+
+    def create(stack: ExitStack, name: str) -> None:
+        stack.enter_context(system.topic(name, partitions))
+
+    def for_each(work: Callable[..., None], *arguments: Sequence[object]) -> None:
+        with ThreadPoolExecutor(TOPICS_AT_ONCE) as threads:
+            [*(threads.map if len(names) > 1 else map)(work, *arguments)]
+
+    try:
+        for_each(create, stacks, names)
+        yield
+    finally:
+        for_each(ExitStack.close, stacks)
 
 
 def _figures(first: _Sample, last: _Sample) -> Figures:

@@ -24,6 +24,7 @@ from bench.peers.counters import Counter, Phase, State, open_counters, write_lat
 from bench.peers.workloads import KEYS, SUBSCRIPTION, WORKLOADS, Workload
 from magnetar import Client, Consumer, ConsumerType, InitialPosition, Ticket
 
+OPENED_TOGETHER: Final = 20
 RECEIVED_TOGETHER: Final = 500
 POLL_S: Final = 0.002
 CONFIRM_LIMIT_S: Final = 30.0
@@ -112,7 +113,10 @@ async def produce(
     # With default settings, the SDK forms a batch only while an earlier one is in flight.
     is_batching = workload.has_batches or workload.has_latencies
     names = islice(cycle(workload.topic_names(topic)), workload.producers)
-    producers = [await client.create_producer(one, batching_enabled=is_batching) for one in names]
+    producers = []
+    while some := [*islice(names, OPENED_TOGETHER)]:
+        opening = (client.create_producer(one, batching_enabled=is_batching) for one in some)
+        producers += await asyncio.gather(*opening)
     load = Load(workload, counters, [producer.send for producer in producers])
     counters[Counter.PRODUCER] = State.READY
     await load.run()
