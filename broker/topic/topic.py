@@ -757,6 +757,7 @@ class Topic:
             self.state,
             self.forward_queues,
             self.publishing,
+            self.publishing.appending,
             self.schedule,
             self.replication,
             self.pulls,
