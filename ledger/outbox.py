@@ -7,6 +7,9 @@ one. After any failure, they learn of each reply at once. To a writer, this is a
 A request costs much more than an entry, and a bookie writes one commit at a time. So while a
 request of a queue lacks its ack quorum, the chains collect entries for the next, unless they have
 enough to fill it. Distant bookies get several requests at a time.
+
+A silent bookie fails a request only after seconds, and some ledgers may have replaced it by then.
+So an *overdue* request holds back neither the next one nor the replies that it has.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ from serverlib.next_turn import report_exception
 ROUND_TRIP_PER_REQUEST_S: Final = 0.0015
 """A queue may have one more request in flight for each such part of its shortest round trip."""
 MAX_REQUESTS_IN_FLIGHT: Final = 16
+OVERDUE_S: Final = 0.1
+"""A request is overdue once it has lacked its ack quorum for one to two times as long."""
 
 _OK: Final = Status.OK
 
@@ -99,7 +104,7 @@ class AddQueue:
                 report_exception(error)
 
     def answered(self, round_trip_s: float) -> None:
-        """Note that a request has its ack quorum. Without one, `round_trip_s` is infinite."""
+        """Stop waiting for a request. If it has failed, `round_trip_s` is infinite."""
         self.in_flight -= 1
         if round_trip_s < self._fastest_s:
             self._fastest_s = round_trip_s
@@ -112,10 +117,23 @@ class AddQueue:
 class _SharedAdds:
     """The adds of one queue that are sent together."""
 
-    __slots__ = ("_clock", "_missing", "_stored_by", "_writers", "adds", "queue", "sends", "sent_s")
+    __slots__ = (
+        "_awaited",
+        "_clock",
+        "_missing",
+        "_stored_by",
+        "_writers",
+        "adds",
+        "queue",
+        "sends",
+        "sent_s",
+    )
 
-    def __init__(self, queue: AddQueue, writers: OpenWriters, clock: Clock) -> None:
+    def __init__(
+        self, queue: AddQueue, awaited: dict[_SharedAdds, None], writers: OpenWriters, clock: Clock
+    ) -> None:
         self.queue = queue
+        self._awaited = awaited
         self._writers = writers
         self._clock = clock
         self.adds = AddList()
@@ -136,10 +154,7 @@ class _SharedAdds:
             if self._missing > 1:
                 self._missing -= 1
                 return
-        if self._missing:
-            self._missing = 0
-            self.queue.answered(self._clock.monotonic_s() - self.sent_s if is_stored else math.inf)
-        self._report_stored()
+        self.release(self._clock.monotonic_s() if is_stored and self._missing else math.inf)
         if not is_stored:
             for (sender, send), status in zip(self.sends, statuses, strict=True):
                 try:
@@ -147,7 +162,12 @@ class _SharedAdds:
                 except Exception as error:  # the other ledgers still need their replies
                     report_exception(error)
 
-    def _report_stored(self) -> None:
+    def release(self, ended_s: float) -> None:
+        """Let the queue send its next request, and tell the writers of the successful replies."""
+        if self._missing:
+            self._missing = 0
+            del self._awaited[self]
+            self.queue.answered(ended_s - self.sent_s)
         bookies = self._stored_by
         self._stored_by = []
         for sender, send in self.sends if bookies else ():
@@ -168,6 +188,9 @@ class Outbox:
         self._ready: dict[AddQueue, None] = {}
         self._unsent: list[_SharedAdds] = []
         self._is_due = False
+        self._awaited: dict[_SharedAdds, None] = {}
+        """The requests that lack their ack quorum and are not overdue."""
+        self._is_timer_set = False
 
     def queue_for(self, bookies: Iterable[BookieId], ack_quorum: int) -> AddQueue:
         key = tuple(sorted(bookies)), ack_quorum
@@ -181,7 +204,7 @@ class Outbox:
         if shared is None:
             if not queue.bookies:
                 return  # all have failed, and their replacements will get it
-            shared = queue.joinable = _SharedAdds(queue, self._writers, self._clock)
+            shared = queue.joinable = _SharedAdds(queue, self._awaited, self._writers, self._clock)
             self._unsent.append(shared)
             self._wake(queue)
         shared.sends.append((sender, send))
@@ -212,9 +235,25 @@ class Outbox:
             shared.sent_s = now_s
             shared.queue.joinable = None
             shared.queue.in_flight += 1
+            self._awaited[shared] = None
             for bookie in shared.queue.bookies:
                 on_replies = partial(shared.on_replies, bookie)
                 by_bookie.setdefault(bookie, []).append((shared.adds, on_replies))
         self._unsent.clear()
+        if not self._is_timer_set:
+            self._set_timer()
         for bookie, lists in by_bookie.items():
             self._client.add_all(bookie, lists)
+
+    def _set_timer(self) -> None:
+        """One timer checks all requests, because one for each would be too expensive."""
+        self._is_timer_set = bool(self._awaited)
+        if self._is_timer_set:
+            asyncio.get_running_loop().call_later(OVERDUE_S, self._release_overdue)
+
+    def _release_overdue(self) -> None:
+        now_s = self._clock.monotonic_s()
+        if not self._writers.is_paused:
+            for shared in [one for one in self._awaited if now_s - one.sent_s >= OVERDUE_S]:
+                shared.release(now_s)
+        self._set_timer()

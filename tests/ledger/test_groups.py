@@ -50,8 +50,9 @@ async def test_entries_of_one_turn_are_one_add(made) -> None:
 
 
 async def test_entries_wait_only_while_a_request_is_in_flight_and_their_group_is_not_full(
-    made,
+    made, monkeypatch
 ) -> None:
+    monkeypatch.setattr("ledger.outbox.OVERDUE_S", 3_600)
     log, _ = await made.open_log()
     await append(log, b"first")
     made.bookies["k1"].held = made.bookies["k2"].held = True

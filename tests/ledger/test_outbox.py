@@ -24,6 +24,7 @@ THREE = Quorums(3, 3, 2)
 async def made(monkeypatch):
     """A cluster that lists in `requests` the ledgers of each request to the bookie k1."""
     monkeypatch.setattr("ledger.outbox.ROUND_TRIP_PER_REQUEST_S", 3_600)
+    monkeypatch.setattr("ledger.outbox.OVERDUE_S", 3_600)
     async with cluster("k1", "k2", "k3") as running:
         add_all = running.bookies.add_all
         running.requests = []
@@ -35,6 +36,11 @@ async def made(monkeypatch):
 
         running.bookies.add_all = record
         yield running
+
+
+@pytest.fixture
+def soon_overdue(made, monkeypatch):
+    monkeypatch.setattr("ledger.outbox.OVERDUE_S", 0.001)
 
 
 async def open_logs(made, *quorums: Quorums):
@@ -156,6 +162,75 @@ async def test_a_ledger_that_needs_a_silent_bookie_holds_up_none_that_does_not(m
         await append(other, b"passes")
 
     assert not waiting.all
+
+
+async def test_a_silent_replacement_does_not_hold_up_the_quorum_of_the_others(made, soon_overdue):
+    (log,) = await open_logs(made, THREE)
+    await add_fourth_bookie(made)
+    made.bookies["k1"].down = made.bookies["k2"].held = made.bookies["k4"].held = True
+    log.append(b"is sent again", Results())
+    await eventually(lambda: made.bookies["k4"].waiting)
+    made.bookies["k2"].release()
+
+    await append(log, b"passes")
+
+
+async def test_a_ledger_that_has_replaced_a_bookie_does_not_wait_for_it(made, soon_overdue):
+    moved, other = await open_logs(made, Quorums(3, 3, 3), Quorums(3, 3, 3))
+    await add_fourth_bookie(made)
+    silent = made.bookies["k3"]
+    silent.held = True
+    results = Results()
+    moved.append(b"is refused", results)
+    await turns()
+    other.append(bytes(MAX_GROUP_BYTES), Results())
+    await turns()
+    moved.append(b"waits for the other ledger's request", results)
+
+    silent.script.append(Status.READ_ONLY)
+    silent.waiting.pop(0)()
+
+    await results.wait(2)
+    assert not results.errors
+
+
+async def test_an_ensemble_change_confirms_the_entries_of_later_requests(made, soon_overdue):
+    (log,) = await open_logs(made, Quorums(3, 3, 3))
+    await add_fourth_bookie(made)
+    silent = made.bookies["k3"]
+    silent.held = True
+    results = Results()
+    for _ in range(2):
+        log.append(bytes(MAX_GROUP_BYTES), results)
+        await turns()
+
+    silent.script.append(Status.UNKNOWN)
+    silent.waiting.pop(0)()  # only the first request has timed out
+
+    await results.wait(2)
+    assert not results.errors
+
+
+async def test_B1_an_overdue_request_confirms_nothing_during_a_pause(made, monkeypatch):
+    (log,) = await open_logs(made, Quorums(3, 3, 3))
+    await add_fourth_bookie(made)
+    silent = made.bookies["k3"]
+    silent.held = True
+    results = Results()
+    for _ in range(2):
+        log.append(bytes(MAX_GROUP_BYTES), results)
+        await turns()
+    silent.script.append(Status.UNKNOWN)
+    silent.waiting.pop(0)()
+    await results.wait(1)
+    await turns()
+    monkeypatch.setattr("ledger.outbox.OVERDUE_S", 0)
+
+    made.store.writers.pause()
+    made.store.outbox._release_overdue()
+    assert len(results.all) == 1
+    made.store.writers.resume()
+    await results.wait(2)
 
 
 async def test_a_bookie_gets_the_entries_of_a_striped_ledger_in_order(made):
