@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from magnetar.ids import BookieId, EntryId, LedgerId
+from serverlib.next_turn import report_exception
 
 
 class Writer(Protocol):
@@ -46,4 +47,7 @@ class OpenWriters:
         self._resumed.set()
         responses, self._responses = self._responses, []
         for handle_response in responses:
-            handle_response()
+            try:
+                handle_response()
+            except Exception as error:  # the other ledgers still need their responses
+                report_exception(error)

@@ -233,6 +233,29 @@ async def test_B1_an_overdue_request_confirms_nothing_during_a_pause(made, monke
     await results.wait(2)
 
 
+async def test_a_callback_that_raises_after_a_pause_keeps_no_reply_from_the_others(made):
+    errors = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, one: errors.append(one["exception"]))
+    failing, other = await open_logs(made, Quorums(3, 3, 3), THREE)
+    overloaded = made.bookies["k1"]
+    overloaded.held = True
+    overloaded.script.append(Status.OVERLOADED)
+    failing.append(b"is sent again", lambda _result: 1 / 0)
+    await turns()
+    overloaded.waiting.pop()()
+    await eventually(lambda: overloaded.waiting)
+    made.store.writers.pause()
+    overloaded.release()
+    results = Results()
+    other.append(b"second", results)
+    await turns()
+
+    made.store.writers.resume()
+
+    await results.wait(1)
+    assert [type(error) for error in errors] == [ZeroDivisionError]
+
+
 async def test_a_bookie_gets_the_entries_of_a_striped_ledger_in_order(made):
     await add_fourth_bookie(made)
     writer = await made.store.create(Quorums(4, 3, 2))
