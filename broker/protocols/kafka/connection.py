@@ -163,7 +163,7 @@ class KafkaConnection(asyncio.Protocol):
             self._begun = pending
             self._awaits_request = False
             self._changed.wake()
-        elif not pending.missing:
+        elif not pending.progress.missing:
             self._respond()
         return True
 
@@ -280,7 +280,7 @@ class KafkaConnection(asyncio.Protocol):
         self._must_finish = True
         if response is not None:
             self._responses.append((header, response))
-            if not (isinstance(response, Pending) and response.missing):
+            if not (isinstance(response, Pending) and response.progress.missing):
                 self._respond()
         if self._login.has_failed:
             raise Unauthorized(getattr(response, "message", "") or "unsupported SASL mechanism")
@@ -381,7 +381,7 @@ class KafkaConnection(asyncio.Protocol):
         while responses:
             header, response = responses[0]
             if isinstance(response, Pending):
-                if response.missing:
+                if response.progress.missing:
                     break
                 response = response.response
             responses.popleft()

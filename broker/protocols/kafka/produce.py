@@ -10,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -82,35 +83,43 @@ Key = tuple[str, int, int]
 """A topic, a partition, and a producer id or -1. It identifies a producer session."""
 
 
-class Pending:
-    """A request whose response waits for receipts.
+class Progress:
+    """What the batches of a request share.
 
-    `missing` counts them, plus one while some batches are `unsubmitted`.
+    It does not refer to the response, which contains them: the cycle would outlive each request.
     """
 
-    __slots__ = ("acks", "missing", "response", "transactional_id", "unsubmitted")
+    __slots__ = ("acks", "missing", "transactional_id")
 
     def __init__(self, request: ProduceRequest) -> None:
         self.acks = request.acks
         self.transactional_id = request.transactional_id
-        self.response = ProduceResponse()
-        self.unsubmitted: list[Batch] = []
-        """The first batch that has to wait, and all after it."""
         self.missing = 1
+        """The receipts that have not arrived, plus one until all batches are submitted."""
+
+
+@dataclass(slots=True)
+class Pending:
+    """A request whose response waits for receipts."""
+
+    progress: Progress
+    response: ProduceResponse
+    unsubmitted: list[Batch]
+    """The first batch that has to wait, and all after it."""
 
 
 class Batch(ProducedPartition):
     """One partition's batch of a produce request, and its part of the response."""
 
-    __slots__ = ("content", "has_delays", "header", "key", "pending")
+    __slots__ = ("content", "has_delays", "header", "key", "progress")
 
     def __init__(
-        self, key: Key, header: BatchHeader, content: memoryview, pending: Pending
+        self, key: Key, header: BatchHeader, content: memoryview, progress: Progress
     ) -> None:
         self.key = key
         self.header = header
         self.content = content
-        self.pending = pending
+        self.progress = progress
         self.has_delays = False
         self.index = key[1]
         self.error = 0
@@ -157,7 +166,8 @@ class Producers:
     def begin(self, request: ProduceRequest) -> Pending:
         """Submit the batches in one pass, up to the first that must wait for `finish`."""
         broker = self.client.broker
-        pending = Pending(request)
+        progress = Progress(request)
+        unsubmitted: list[Batch] = []
         may_submit = request.transactional_id is None and broker.memory.writes.is_low()
         room_bytes = TURN_BYTES if may_submit else 0
         now_ms = broker.clock.wall_ms()
@@ -166,12 +176,12 @@ class Producers:
             results: list[ProducedPartition] = []
             topics.append(ProducedTopic(topic.name, results))
             for part in topic.partitions:
-                results.append(batch := self._batch_of(topic.name, part, pending))
+                results.append(batch := self._batch_of(topic.name, part, progress))
                 if type(batch) is not Batch or batch.error:
                     continue
                 producer = self.open.get(batch.key)
                 if producer is None or room_bytes <= 0 or producer.must_wait(batch):
-                    pending.unsubmitted.append(batch)
+                    unsubmitted.append(batch)
                     room_bytes = 0
                     continue
                 try:
@@ -182,19 +192,20 @@ class Producers:
                     self.fail(batch, error)
                     room_bytes = 0  # it may have been decompressed before it was refused
                     self._unyielded_bytes += TURN_BYTES
-        pending.response.topics = topics
-        if not pending.unsubmitted:
-            pending.missing -= 1
-        return pending
+        if not unsubmitted:
+            progress.missing -= 1
+        return Pending(progress, ProduceResponse(topics), unsubmitted)
 
-    def _batch_of(self, topic: str, part: ProducePartition, pending: Pending) -> ProducedPartition:
+    def _batch_of(
+        self, topic: str, part: ProducePartition, progress: Progress
+    ) -> ProducedPartition:
         """Return a partition's `Batch`, or only an error if it has no valid header."""
         if type(cut := part.records) is SkippedBatch:
             key = topic, part.index, max(cut.header.producer_id, -1)
-            self.fail(skipped := Batch(key, cut.header, memoryview(cut), pending), cut.error)
+            self.fail(skipped := Batch(key, cut.header, memoryview(cut), progress), cut.error)
             return skipped
         try:
-            if not -1 <= pending.acks <= 1:
+            if not -1 <= progress.acks <= 1:
                 raise Refusal(Code.INVALID_REQUIRED_ACKS, "acks must be -1, 0 or 1")
             header = check_header(content := memoryview(part.records or b""))
         except MagnetarError as error:
@@ -202,14 +213,14 @@ class Producers:
             return ProducedPartition(part.index, code, message=message)
         producer_id = header.producer_id
         key = topic, part.index, producer_id if producer_id >= 0 else -1
-        return Batch(key, header, content, pending)
+        return Batch(key, header, content, progress)
 
     async def finish(self, pending: Pending) -> None:
         """Wait for what the `unsubmitted` batches need, and submit them."""
         batches = pending.unsubmitted
         pending.unsubmitted = []
-        if pending.transactional_id is not None:
-            batches = await self._permitted(pending.transactional_id, batches)
+        if (transactional_id := pending.progress.transactional_id) is not None:
+            batches = await self._permitted(transactional_id, batches)
         missing = [one.key for one in batches if one.key not in self.open]
         opened = await concurrently(missing, self._open) if missing else {}
         throttle_s = self._debt_s(batches)
@@ -229,7 +240,7 @@ class Producers:
                 await yield_to_loop()  # it may have been decompressed before it was refused
             await self._yield_if_due()
         pending.response.throttle_ms = int(min(self._debt_s(batches), MAX_THROTTLE_S) * 1000)
-        pending.missing -= 1
+        pending.progress.missing -= 1
 
     async def _yield_if_due(self) -> None:
         if self._unyielded_bytes > TURN_BYTES:
@@ -330,7 +341,7 @@ class Producers:
             checked = await recompressed(checked, rules)
         # The producer id selects the transaction, whichever transactional id the request names.
         joined = _open_transaction(batch, session)
-        if joined is not None and joined.transactional_id != batch.pending.transactional_id:
+        if joined is not None and joined.transactional_id != batch.progress.transactional_id:
             await self._permit(joined.transactional_id)
         self._publish(batch, producer, checked, now_ms)
 
@@ -357,7 +368,7 @@ class Producers:
         for part, entry_header in parts:
             if not session.publish(part, entry_header, batch):
                 raise NotOwner(f"{session.topic} is moving; send the batch again")
-            batch.pending.missing += 1
+            batch.progress.missing += 1
         batch.append_time_ms = append_time_ms or -1
         producer.is_idle = False
         producer.traffic.count_in(header.records, len(batch.content))
@@ -506,8 +517,8 @@ class Producer:
             else:
                 self._producers.client.spawn(self._find_original(batch, receipt))
                 continue
-            batch.pending.missing -= 1
-            if not batch.pending.missing:
+            batch.progress.missing -= 1
+            if not batch.progress.missing:
                 self._producers.respond()
 
     async def _find_original(self, batch: Batch, receipt: Receipt) -> None:
@@ -519,7 +530,7 @@ class Producer:
             self._producers.fail(
                 batch, ConnectionFailed(f"cannot find the batch's offset: {error}")
             )
-        batch.pending.missing -= 1
+        batch.progress.missing -= 1
         self._producers.respond()
 
     def on_ended(self, error: MagnetarError) -> None:
@@ -529,7 +540,7 @@ class Producer:
         unknown = ConnectionFailed(f"it is unknown whether the batch was stored: {error}")
         for batch in self.session.unanswered():
             self._producers.fail(batch, unknown)
-            batch.pending.missing -= 1
+            batch.progress.missing -= 1
         self._producers.respond()
 
     def close(self) -> None:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import gc
+
 import pytest
 
 from broker.protocols.kafka.connection import KafkaConnection
 from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.produce import Producers
+from broker.protocols.kafka.produce import Batch, Producers
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.sim.kafka import wire
 from tests.sim.kafka.wire import batch
+from tests.support.waiting import eventually
 
 
 def numbered(sequence: int, producer_id: int = 9) -> bytes:
@@ -96,3 +99,20 @@ async def test_requests_beyond_the_limit_of_a_connection_wait_and_are_answered(p
 
     assert results == [(0, sequence) for sequence in sequences]
     assert pipeline.at_once == limit
+
+
+@pytest.mark.parametrize("acks", [-1, 0])
+async def test_a_stored_request_is_freed_without_the_garbage_collector(pipeline, loaded, acks):
+    gc.collect(0)
+    gc.disable()
+    try:
+        for sequence in (1, 2, 3):
+            pipeline.raw.send(wire.produce("t", numbered(sequence), acks=acks))
+            if acks:
+                await pipeline.raw.receive()
+        await eventually(lambda: loaded().log.end_ordinal == 4)
+        await pipeline.raw.metadata("t")
+
+        assert not [one for one in gc.get_objects(generation=0) if type(one) is Batch]
+    finally:
+        gc.enable()
