@@ -328,6 +328,8 @@ class KafkaConnection(asyncio.Protocol):
             self._awaits_request = False
         if (begun := self._begun) is not None:
             self._begun = None
+            if self._is_lost:
+                raise AlreadyClosed("the client has disconnected")
             self._must_finish = False
             await self._producers.finish(begun)
             self._must_finish = True

@@ -116,3 +116,13 @@ async def test_a_stored_request_is_freed_without_the_garbage_collector(pipeline,
         assert not [one for one in gc.get_objects(generation=0) if type(one) is Batch]
     finally:
         gc.enable()
+
+
+async def test_a_request_that_must_wait_is_dropped_if_its_client_has_disconnected(pipeline, loaded):
+    request = wire.produce("t", numbered(0, producer_id=8))
+
+    pipeline.connection.data_received(wire.request_frame(wire.header_for(request), request))
+    pipeline.connection.connection_lost(None)
+
+    await eventually(lambda: not loaded().publishing.producers)
+    assert loaded().log.next_ordinal == 1
