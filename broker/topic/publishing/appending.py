@@ -108,7 +108,7 @@ class Appending:
         self._counters.refused_batches += 1
         batch.body = b""
         if batch.session.stops_at_refusal:
-            batch.session.bar()
+            batch.session.bar(batch)
         batch.session.settle(batch, error=error)
 
     def append(self, batch: Batch) -> None:

@@ -77,7 +77,7 @@ class Decisions:
 
     def admit_throttled(self, batch: Batch) -> None:
         """Take a batch that has waited for the publish rate."""
-        if not (batch.session.barred or self._host.closing):
+        if not (batch.session.drops_waiting or self._host.closing):
             try:
                 self._admit(batch)
             except InvalidFrame as error:  # the caller is a timer, or another producer
@@ -111,7 +111,7 @@ class Decisions:
         return True
 
     def _resume_held(self, session: ProducerSession) -> None:
-        while session.held and not (session.closed or session.barred or self._host.closing):
+        while session.held and not (session.closed or session.drops_waiting or self._host.closing):
             if self._waits_for_other_chain(session.held[0]):
                 return
             batch = session.held.popleft()
@@ -170,7 +170,7 @@ class Decisions:
                 self._refuse(batch, TransactionAborted(problem))
 
         if batch.session.stops_at_refusal:
-            batch.session.bar()
+            batch.session.bar(batch)
         self._state.checkpoint(refuse)  # it may be open at a newer owner
         return False
 

@@ -40,6 +40,7 @@ class ProducerSession:
         "barred",
         "client",
         "closed",
+        "drops_waiting",
         "grant",
         "has_delayed",
         "has_waited_for_memory",
@@ -113,12 +114,9 @@ class ProducerSession:
         self.is_finished = False
         """Whether the client closed the producer with all its receipts, and resends nothing."""
         self.barred = False
-        """Whether all further batches of this session are dropped.
-
-        This is set when a resent batch mixes duplicates with new messages. The broker does not
-        store such a batch. Storing a later batch would then put the producer's messages out of
-        order.
-        """
+        """Whether all further batches of this session are dropped. See `bar`."""
+        self.drops_waiting = False
+        """Whether the batches that are `held` or wait for the publish rate are dropped too."""
         self.stops_at_refusal = access.stops_at_refusal
         self.is_strict = access.is_strict
         self.host = self.protocol = ""
@@ -207,9 +205,15 @@ class ProducerSession:
             _log.exception("%s: cannot handle a batch of %r", self.topic, self.producer_name)
             self.end(ConnectionFailed("internal error in the broker; send the batch again"))
 
-    def bar(self) -> None:
-        """Drop all further batches, because they would overtake one that is not stored."""
+    def bar(self, unstored: Receipt | None = None) -> None:
+        """Drop all batches after one that is not stored, because they would overtake it.
+
+        Without `unstored`, that is a batch which the handler has not published. Earlier batches
+        still get their receipts, for which the handler may wait.
+        """
         self.barred = True
+        if unstored is not None and unstored is not self.receipts[-1]:
+            self.drops_waiting = True  # batches are decided in order, so those are all later
 
     def must_wait(self, size_bytes: int) -> bool:
         """Return whether the caller must await `ready` before it publishes so many bytes."""

@@ -30,7 +30,7 @@ def settle_if_known(
     try:
         known = source.check(first, last, ids)
     except SequenceOverlap as error:
-        session.bar()
+        session.bar(receipt)
         overlap = error
         if source.in_flight:
             # Respond only when the overlap is durable, since the producer then drops that part.

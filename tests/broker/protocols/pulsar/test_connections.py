@@ -152,6 +152,29 @@ async def test_a_backlog_quota_does_not_block_the_acknowledgements_of_the_same_c
         assert received == payloads and closes
 
 
+async def test_a_throttled_producer_that_is_paused_gets_its_receipts_and_is_closed(monkeypatch):
+    monkeypatch.setattr("broker.protocols.pulsar.producers.MAX_PAUSE_S", 0.01)
+    async with (
+        broker(pulsar=PulsarLimits(pending_bytes=4_096)) as (node, sdk),
+        connected(node.pulsar_address) as client,
+    ):
+        await client.subscribe(TOPIC)
+        await client.open_producer(TOPIC)
+        topic = node.broker.registry.get(TOPIC)
+        [session] = topic.publishing.producers.values()
+        await sdk.admin.policies.set({"publish_rate_bytes": 10}, topic=TOPIC)
+        await eventually(lambda: session.is_limited)
+        for number in range(8):
+            client.publish(bytes(1_000), number)
+        await eventually(lambda: session.barred)
+
+        await sdk.admin.policies.set({"publish_rate_bytes": 1 << 30}, topic=TOPIC)
+
+        assert (await client.expect("send_receipt")).sequence_id == 0
+        await client.next("close_producer")
+        assert topic.log.next_ordinal == 1
+
+
 async def test_a_backlog_quota_that_rejects_closes_the_producer_and_refuses_it():
     async with broker() as (node, sdk), connected(node.pulsar_address) as client:
         await client.open_producer(TOPIC)

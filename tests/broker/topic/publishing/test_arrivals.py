@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from broker.api.requests import ChecksumMismatch, InitialPosition
+from broker.api.requests import Access, ChecksumMismatch, InitialPosition
 from broker.settings import BrokerLimits
 from broker.topic.publishing.batch_checks import verified_header
-from magnetar.errors import ConnectionFailed, MessageTooLarge
+from magnetar.errors import ConnectionFailed, InvalidArgument, MessageTooLarge
 from tenants.policies import TopicPolicies
 from tests.broker.world import TOPIC, Publisher, Subscriber, world
 from tests.support.waiting import eventually
@@ -100,3 +100,33 @@ async def test_an_internal_error_ends_only_its_own_producer(monkeypatch):
         assert [type(error) for error in failing.ended] == [ConnectionFailed]
         await eventually(lambda: all(len(one.receipts) == 1 for one in (earlier, later, other)))
         assert (await Publisher.open(node, "b")).session.last_sequence_id == -1
+
+
+@pytest.mark.parametrize(
+    ("payloads", "encryption_required", "errors"),
+    [
+        ([b"held", bytes(3_000), b"late"], False, [None, None, MessageTooLarge]),
+        ([b"refused", b"held"], True, [None, InvalidArgument]),
+    ],
+)
+async def test_a_refusal_drops_the_later_batches_that_wait_and_no_earlier_one(
+    payloads, encryption_required, errors
+):
+    async with world() as made:
+        node = await made.broker(policies=TopicPolicies(max_message_size_bytes=2_000))
+        publisher = await Publisher.open(node, "a", access=Access(stops_at_refusal=True))
+        session = publisher.session
+        topic = await node.topic()
+
+        session.publish(publisher.batch(b"delayed", deliver_at_ms=[1 << 42]))
+        for payload in payloads:
+            session.publish(publisher.batch(payload))
+        topic.follow(
+            TopicPolicies(encryption_required=encryption_required), topic.log.managed.policy
+        )
+
+        await eventually(lambda: len(publisher.receipts) == len(errors))
+        assert [one.error and type(one.error) for one in publisher.receipts] == errors
+        assert topic.log.next_ordinal == errors.count(None) - 1
+        assert session.outstanding == (1 if encryption_required else 0)
+        assert not session.held and not topic.publishing.pending_bytes
