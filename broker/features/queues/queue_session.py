@@ -178,8 +178,7 @@ class QueueSession:
             if host.standby:
                 return InvalidArgument(f"{host.name}: {host.standby}")
             if host.has_memory_for(len(batch)):
-                producer.session.own_max_bytes = self._queue.max_batch_bytes
-                return await producer.store(batch)
+                return await producer.store(batch, max_bytes=self._queue.max_batch_bytes)
             if (refusal := await host.spill(len(batch))) is not None:
                 return refusal
 

@@ -83,8 +83,6 @@ class ProducerStream:
                 schema=schema_of(opening.schema) if opening.HasField("schema") else None,
             )
             self._traffic = self._principal.traffic(session.topic)
-            session.on_held_up = self._held_up
-            session.on_pace = lambda: self._send_pace(session)
             request_id.end()
             opened = pb.ProducerOpened(
                 producer_name=session.producer_name,
@@ -102,9 +100,11 @@ class ProducerStream:
                 stores_duplicates=session.stores_duplicates,
             )
             self._send_pace(session, opened)
-            session.on_outdated = self._outdated
-            if session.outdated:
-                self._outdated()
+            session.notify(
+                on_held_up=self._held_up,
+                on_pace=lambda: self._send_pace(session),
+                on_outdated=self._outdated,
+            )
             waiting = WaitingFrames(
                 self._broker.memory, self._reservations, session.topic, session.producer_name
             )

@@ -51,11 +51,18 @@ class OwnProducer:
 
     @classmethod
     async def open(
-        cls, publishing: Publishing, name: str, on_ended: OnEnded = lambda _error: None
+        cls,
+        publishing: Publishing,
+        name: str,
+        on_ended: OnEnded = lambda _error: None,
+        *,
+        protocol: str = "",
+        is_exempt: bool = False,
     ) -> OwnProducer:
         """Open a shared producer. `on_ended` is called if the topic closes it.
 
-        The caller counts the clients that use it, with `Publishing.add_client`.
+        The caller counts the clients that use it, with `Publishing.add_client`. With `is_exempt`,
+        it also applies `message_policies` to them.
         """
 
         def ended(error: MagnetarError) -> None:
@@ -67,13 +74,17 @@ class OwnProducer:
             name, 0, producer._stored, ended, _ACCESS, is_counted=False
         )
         producer.session.host = name
+        producer.session.protocol = protocol
+        producer.session.is_exempt = is_exempt
         return producer
 
-    def store(self, batch: bytes) -> asyncio.Future[MagnetarError | None]:
+    def store(self, batch: bytes, *, max_bytes: int = 0) -> asyncio.Future[MagnetarError | None]:
         """Publish a batch. The result is None once it is durable, or else the error.
 
-        The session must be open and not congested.
+        The session must be open, and need not wait. Unless it is 0, `max_bytes` replaces the policy
+        `max_message_size_bytes`.
         """
+        self.session.own_max_bytes = max_bytes
         self._result = asyncio.get_running_loop().create_future()
         self.session.publish(batch)
         return self._result

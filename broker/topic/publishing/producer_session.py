@@ -136,6 +136,20 @@ class ProducerSession:
         """Whether new batches are refused, because the topic has had another layout (Z1)."""
         self.on_outdated: Callable[[], None] = lambda: None
 
+    def notify(
+        self,
+        *,
+        on_held_up: Callable[[str], None],
+        on_pace: Callable[[], None],
+        on_outdated: Callable[[], None],
+    ) -> None:
+        """Call these from now on. If the session is outdated already, call `on_outdated` now."""
+        self.on_held_up = on_held_up
+        self.on_pace = on_pace
+        self.on_outdated = on_outdated
+        if self.outdated:
+            on_outdated()
+
     def set_layout(self, layout: Layout | None) -> None:
         """Accept batches again, if this is the topic's layout."""
         self.layout, self.outdated = layout, False

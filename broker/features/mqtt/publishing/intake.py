@@ -126,9 +126,12 @@ class Intake:
             topic = TopicName.parse(self._host.name)
             await self._context.check_no_schema(topic, self._host.policies)
             name = f"{PRODUCER_PREFIX}{self._context.random.getrandbits(64):x}"
-            producer = self._producer = await OwnProducer.open(self._host.publishing, name)
-            producer.session.protocol = MQTT
-            producer.session.is_exempt = True  # clients are refused at PUBLISH and CONNECT
+            producer = self._producer = await OwnProducer.open(
+                self._host.publishing,
+                name,
+                protocol=MQTT,
+                is_exempt=True,  # clients are refused at PUBLISH and CONNECT
+            )
         session = producer.session
         while session.must_wait(size_bytes) and not session.closed:
             await session.ready(size_bytes)
