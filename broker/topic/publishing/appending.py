@@ -16,19 +16,14 @@ from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.batch_checks import refusal_of, verified_header
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
 from broker.topic.publishing.producer_admission import ProducerAdmission
-from broker.topic.publishing.producer_session import (
-    ProducerSession,
-)
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.turn import PublishTurn
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar import request_id
 from magnetar.entry import EntryHeader, Flag, Formats
-from magnetar.errors import (
-    LedgerError,
-    MagnetarError,
-)
+from magnetar.errors import LedgerError, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
 

@@ -10,9 +10,7 @@ from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.share import Account
 from broker.topic.publishing.host import PublishingHost
-from broker.topic.publishing.producer_session import (
-    ProducerSession,
-)
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.rates.byte_budget import TOPIC_SHARE
 from broker.topic.schedule.schedule import Schedule

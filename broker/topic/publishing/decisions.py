@@ -18,9 +18,7 @@ from broker.topic.publishing.delayed_intake import Intake, Verdict
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
 from broker.topic.publishing.message_policies import is_encrypted, unencrypted_error
-from broker.topic.publishing.producer_session import (
-    ProducerSession,
-)
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.resends import settle_if_known
 from broker.topic.publishing.throttle import PublishThrottle
 from magnetar.entry import Flag, transaction_of

@@ -14,9 +14,7 @@ from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import StateRecord
-from magnetar.errors import (
-    MagnetarError,
-)
+from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Buffer
 from tenants.policies import TopicPolicies
 
@@ -38,7 +36,7 @@ class TopicCounters:
 
 
 class PublishingHost(Protocol):
-    """The members of `Topic` that `Publishing` uses."""
+    """The members of `Topic` that this package uses."""
 
     policies: TopicPolicies
     publish_gate: PublishGate

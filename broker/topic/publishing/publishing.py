@@ -24,9 +24,7 @@ from broker.topic.publishing.delayed_intake import Intake
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
 from broker.topic.publishing.message_policies import unencrypted_error
 from broker.topic.publishing.producer_admission import ProducerAdmission
-from broker.topic.publishing.producer_session import (
-    ProducerSession,
-)
+from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import Renumbering
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
@@ -60,7 +58,7 @@ STORED_POLL_S = 0.002
 
 
 class Publishing:
-    """The producers of one topic, and their batches that are being written."""
+    """The producers of one topic. Their sessions pass batches to `appending`."""
 
     def __init__(
         self,
