@@ -39,6 +39,7 @@ INDEXER = "indexer"
 """The subscription of a log."""
 PATTERN = f"persistent://{NAMESPACE}/orders-[a-z]"
 SUBSCRIPTIONS = ("billing", "mail")
+KEYS = 7
 PRODUCER = "shop"
 ROLES = {PRODUCER: "produce", **dict.fromkeys((*SUBSCRIPTIONS, BY_PATTERN), "consume")}
 """The permission of each role. A worker's role is the name of its subscription."""
@@ -84,7 +85,7 @@ class Backup:
 
 
 def key_of(number: int) -> str:
-    return f"key-{number % 7}"
+    return f"key-{number % KEYS}"
 
 
 class World:

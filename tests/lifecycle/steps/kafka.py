@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import struct
-from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -13,6 +13,7 @@ from kafka.record import MemoryRecords
 
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
+from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
 from broker.protocols.kafka.messages.topics import (
     ConfigChange,
     ConfigChanges,
@@ -46,7 +47,7 @@ from tests.lifecycle.verdict import (
     require,
     require_eventually,
 )
-from tests.lifecycle.world import PRODUCER, World, full, key_of
+from tests.lifecycle.world import KEYS, PRODUCER, World, full, key_of
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember, acquired_in, partitions_in
 
@@ -60,11 +61,15 @@ RETRIABLE = (
 DELIVERY_LIMIT = 5
 
 
+def _login(role: str, name: TopicName) -> tuple[str, str]:
+    return f"{name.tenant}/{name.namespace}/{role}", f"token:{KEY.sign({'sub': role})}"
+
+
 async def _at_leader(
     site: Site, role: str, name: TopicName, call: Callable[[RawClient], Awaitable]
 ):
     """Return the first result without an error that any broker gives."""
-    user, password = f"{name.tenant}/{name.namespace}/{role}", f"token:{KEY.sign({'sub': role})}"
+    user, password = _login(role, name)
     async for _ in attempts():
         for address in site.kafka_addresses:
             async with connected(address) as client:
@@ -127,6 +132,32 @@ async def _fetch_at(client: RawClient, *, name: TopicName, offset: int):
     return (await client.call(request)).topics[0].partitions[0]
 
 
+async def _partitions_of(world: World, topic: Topic) -> int:
+    return (await world.admin.topics.get(full(topic))).partitions or 1
+
+
+def _batches(
+    world: World, numbers: Iterable[int], partitions: int, producer_id: int, sequences: Counter[int]
+) -> dict[int, bytes]:
+    """Return one batch for each partition to which the key of a message belongs.
+
+    `sequences` has the next sequence number of each partition, and is advanced.
+    """
+    code, compress = world.random.choice(COMPRESSIONS)
+    by_partition = defaultdict(list)
+    for number in numbers:
+        key, colour = key_of(number), colour_of(number).encode()
+        headers = [(b"colour", colour), (b"magnetar.tag", colour)]
+        record = wire.TIME_MS, key.encode(), b"%d" % number, headers
+        by_partition[murmur3_32(key) % partitions].append(record)
+    batches = {}
+    for index, records in by_partition.items():
+        ids = {"producer_id": producer_id, "producer_epoch": 0, "base_sequence": sequences[index]}
+        batches[index] = wire.batch(*records, compress=compress, attributes=code, **ids)
+        sequences[index] += len(records)
+    return batches
+
+
 @step(4, open_topics)
 async def publish_with_kafka(world: World, topic: Topic) -> None:
     """Send one batch of an idempotent producer to each partition, twice."""
@@ -134,17 +165,9 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
         world.new_messages(topic, world.random.randint(1, 8)),
         TopicName.parse(full(topic)),
     )
-    partitions = (await world.admin.topics.get(name.full)).partitions or 1
-    code, compress = world.random.choice(COMPRESSIONS)
-    ids = {"producer_id": world.random.getrandbits(60), "producer_epoch": 0, "base_sequence": 0}
-    by_partition = defaultdict(list)
-    for number in numbers:
-        key, colour = key_of(number), colour_of(number).encode()
-        headers = [(b"colour", colour), (b"magnetar.tag", colour)]
-        record = wire.TIME_MS, key.encode(), b"%d" % number, headers
-        by_partition[murmur3_32(key) % partitions].append(record)
-    for index, records in by_partition.items():
-        content = wire.batch(*records, compress=compress, attributes=code, **ids)
+    partitions = await _partitions_of(world, topic)
+    batches = _batches(world, numbers, partitions, world.random.getrandbits(60), Counter())
+    for index, content in batches.items():
 
         async def produce(client: RawClient, content=content, index=index):
             result = await client.produce(name.local, content, index)
@@ -156,6 +179,53 @@ async def publish_with_kafka(world: World, topic: Topic) -> None:
         if again.base_offset not in (first.base_offset, -1):
             raise Violation(MANUAL, f"a resent batch of {name} got another offset: {again}")
     world.model.confirm(topic, numbers)
+
+
+@step(3, open_topics)
+async def publish_to_all_partitions(world: World, topic: Topic) -> None:
+    """Send each broker one request with a batch for every partition that has keys, twice.
+
+    The first request opens the producers. The second has the next batches and finds them open.
+    """
+    name = TopicName.parse(full(topic))
+    partitions = await _partitions_of(world, topic)
+    producer_id = world.random.getrandbits(60)
+    sequences = Counter[int]()
+    user, password = _login(PRODUCER, name)
+    async with AsyncExitStack() as stack:
+        clients = [
+            await stack.enter_async_context(connected(x)) for x in world.active.kafka_addresses
+        ]
+        for client in clients:
+            await client.log_in(user, password)
+        for _ in range(2):
+            numbers = world.new_messages(topic, KEYS)
+            batches = _batches(world, numbers, partitions, producer_id, sequences)
+            await _produce_together(clients, name, batches)
+            world.model.confirm(topic, numbers)
+    world.note(f"{len(batches)} partitions")
+
+
+async def _produce_together(
+    clients: list[RawClient], name: TopicName, batches: dict[int, bytes]
+) -> None:
+    """Offer each broker all batches that are not stored. It refuses those that it does not lead."""
+    unstored = {**batches}
+    async for _ in attempts():
+        for client in clients:
+            parts = [ProducePartition(index, content) for index, content in unstored.items()]
+            response = await client.call(ProduceRequest(topics=[ProduceTopic(name.local, parts)]))
+            results = response.topics[0].partitions
+            is_complete = [one.index for one in results] == [*unstored]
+            require(is_complete, MANUAL, f"a response for {[*unstored]} of {name} has {results}")
+            for one in results:
+                if one.error in (0, Code.DUPLICATE_SEQUENCE_NUMBER):
+                    del unstored[one.index]
+                elif one.error not in RETRIABLE:
+                    raise Violation(MANUAL, f"a Kafka client cannot use {name}: {one}")
+            if not unstored:
+                return
+    raise Violation(MANUAL, f"no broker leads the partitions {[*unstored]} of {name}: {results}")
 
 
 @step(1, open_topics)
@@ -350,7 +420,7 @@ async def consume_with_share_group(world: World, subscription: Subscription) -> 
     sent = {*topic.sent}
     await world.publish(topic, 10)
     name, missing = TopicName.parse(full(topic)), set()
-    user, password = f"{name.tenant}/{name.namespace}/{group}", f"token:{KEY.sign({'sub': group})}"
+    user, password = _login(group, name)
 
     async def consume(member: ShareMember) -> None:
         for one in partitions_in(await member.fetch(50)):
