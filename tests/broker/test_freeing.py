@@ -81,6 +81,21 @@ async def test_a_closed_topic_is_freed(made, end):
     await assert_freed(watched)
 
 
+async def test_a_topic_that_fails_with_batches_in_flight_and_held_is_freed(made):
+    node = await made.broker()
+    publisher = (await use(node))[0]
+    topic = await node.topic()
+    publisher.session.publish(publisher.batch(b"in flight"))
+    publisher.session.publish(publisher.batch(b"held", deliver_at_ms=[1 << 42]))
+    assert publisher.session.held
+    watched = watch(*TOPICS)
+
+    topic.fail(CorruptRecord("damaged"))
+    del publisher, topic
+
+    await assert_freed(watched)
+
+
 async def test_a_non_persistent_topic_is_freed(made):
     node = await made.broker()
     await use(node, f"non-{TOPIC}")
