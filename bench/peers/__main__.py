@@ -90,6 +90,13 @@ def warm_up(run: Measure, system: System, workloads: Sequence[Workload]) -> list
     return rounds
 
 
+def warm_up_client(run: Measure, system: System, workloads: Sequence[Workload]) -> None:
+    """Run each workload once, or the first system would be measured with a cold Java client."""
+    for workload in workloads:
+        if system.client not in workload.skipped_clients:
+            run(system, workload, WARM_UP_SECONDS)
+
+
 def seconds_of(workload: Workload, arguments: argparse.Namespace) -> float:
     """Return the length of one measurement. A paced one lasts until all rounds have a p99."""
     if not workload.rate:
@@ -161,6 +168,8 @@ def main() -> int:
             for system in systems:
                 if system.needs_warm_up and not arguments.cold:
                     results["warm_up"][system.name] = warm_up(run, system, workloads)
+                elif system.client in java.ARTIFACTS and not arguments.cold:
+                    warm_up_client(run, system, workloads)
         except (ProcessFailed, FileNotFoundError) as error:
             print(f"bench-peers: {error}", file=sys.stderr)
             return 1
