@@ -26,7 +26,7 @@ from ledger.bookie_client import BookieClient
 from ledger.bookie_link import REQUEST_ADDS, REQUEST_BYTES
 from ledger.open_writers import OpenWriters
 from ledger.wire import Status
-from ledger.writer import SendAdd
+from ledger.writer import Effects, SendAdd
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from serverlib.next_turn import report_exception
@@ -43,7 +43,9 @@ _OK: Final = Status.OK
 class Sender(Protocol):
     """The members of `LedgerWriterHandle` that get the replies."""
 
-    def on_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> None: ...
+    def on_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> Effects: ...
+
+    def execute(self, effects: Effects) -> object: ...
 
     def on_reply(self, send: SendAdd, bookie: BookieId, status: Status) -> None: ...
 
@@ -170,9 +172,16 @@ class _SharedAdds:
             self.queue.answered(ended_s - self.sent_s)
         bookies = self._stored_by
         self._stored_by = []
+        outcomes = []
         for sender, send in self.sends if bookies else ():
             try:
-                sender.on_stored(send, bookies)
+                if effects := sender.on_stored(send, bookies):
+                    outcomes.append((sender, effects))
+            except Exception as error:
+                report_exception(error)
+        for sender, effects in outcomes:  # two short loops are faster than a long one
+            try:
+                sender.execute(effects)
             except Exception as error:
                 report_exception(error)
 

@@ -235,7 +235,7 @@ class LedgerWriterHandle:
 
     def abandon(self, reason: str) -> None:
         """Stop immediately, without writing metadata. The outcome of pending adds is unknown."""
-        self._execute(self._core.fence(reason))
+        self.execute(self._core.fence(reason))
 
     # -- effects -------------------------------------------------------------------------------
 
@@ -256,9 +256,9 @@ class LedgerWriterHandle:
             )
         return queue
 
-    def on_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> None:
-        if effects := self._core.add_stored(send, bookies):
-            self._execute(effects)
+    def on_stored(self, send: SendAdd, bookies: Collection[BookieId]) -> Effects:
+        """Count successful replies. The caller must `execute` the result in the same turn."""
+        return self._core.add_stored(send, bookies)
 
     def on_reply(self, send: SendAdd, bookie: BookieId, status: Status) -> None:
         for target in send.targets:
@@ -284,14 +284,14 @@ class LedgerWriterHandle:
             return
         effects = self._core.add_reply(target.slot, target.generation, request.entry_id, status)
         if effects:
-            self._execute(effects)
+            self.execute(effects)
 
     def _send_held(self, held: HeldAdd) -> None:
         if self._core.expects(held.target, held.request.entry_id):
             on_reply = partial(self._on_reply, held.target, held.request, held.deadline_s)
             self._client.add_nowait(held.target.bookie, held.request, on_reply)
 
-    def _execute(self, effects: Effects) -> WriteMetadata | None:
+    def execute(self, effects: Effects) -> WriteMetadata | None:
         """Carry out the effects, except for a metadata write, which is returned to the caller."""
         write = None
         for effect in effects:
@@ -378,12 +378,12 @@ class LedgerWriterHandle:
                 try:
                     await self._step()
                 except (AlreadyClosed, SessionExpired, LedgerNotFound) as error:
-                    self._execute(self._core.fence(str(error)))
+                    self.execute(self._core.fence(str(error)))
                 except Exception as error:
                     # Fence the writer: nothing else would finish the work, and callers would wait
                     # forever.
                     _log.exception("the maintenance of ledger %d failed", self.ledger_id)
-                    self._execute(self._core.fence(f"its maintenance failed: {error!r}"))
+                    self.execute(self._core.fence(f"its maintenance failed: {error!r}"))
         finally:
             self._task = None
             self._schedule_retry()
@@ -410,7 +410,7 @@ class LedgerWriterHandle:
             effects = core.begin_close(metadata, version)
         else:
             effects = core.repair(metadata, version, self._usable())
-        write = self._execute(effects)
+        write = self.execute(effects)
         while write is not None:
             outcome = await self._records.write(write.metadata, write.version)
             await self._writers.wait_for_resume()
@@ -418,7 +418,7 @@ class LedgerWriterHandle:
                 effects = core.metadata_conflict(outcome.metadata, outcome.version)
             else:
                 effects = core.metadata_written(write.metadata, outcome)
-            write = self._execute(effects)
+            write = self.execute(effects)
 
     def _schedule_retry(self) -> None:
         """Set a timer to retry replacing failed bookies when the next bookie leaves quarantine.

@@ -164,37 +164,54 @@ class Producers:
         return None
 
     def begin(self, request: ProduceRequest) -> Pending:
-        """Submit the batches in one pass, up to the first that must wait for `finish`."""
-        broker = self.client.broker
+        """Submit the batches up to the first that must wait for `finish`."""
         progress = Progress(request)
-        unsubmitted: list[Batch] = []
-        may_submit = request.transactional_id is None and broker.memory.writes.is_low()
-        room_bytes = TURN_BYTES if may_submit else 0
-        now_ms = broker.clock.wall_ms()
         topics = []
+        batches: list[Batch] = []
         for topic in request.topics:
-            results: list[ProducedPartition] = []
+            results = [self._batch_of(topic.name, part, progress) for part in topic.partitions]
             topics.append(ProducedTopic(topic.name, results))
-            for part in topic.partitions:
-                results.append(batch := self._batch_of(topic.name, part, progress))
-                if type(batch) is not Batch or batch.error:
-                    continue
-                producer = self.open.get(batch.key)
-                if producer is None or room_bytes <= 0 or producer.must_wait(batch):
-                    unsubmitted.append(batch)
-                    room_bytes = 0
-                    continue
-                try:
-                    checked = check_records(batch.content, batch.header, producer.rules, now_ms)
-                    room_bytes -= len(checked.content)
-                    self._publish(batch, producer, checked, now_ms)
-                except FAILURES as error:
-                    self.fail(batch, error)
-                    room_bytes = 0  # it may have been decompressed before it was refused
-                    self._unyielded_bytes += TURN_BYTES
-        if not unsubmitted:
+            batches += [one for one in results if type(one) is Batch and not one.error]
+        if request.transactional_id is None and self.client.broker.memory.writes.is_low():
+            del batches[: self._submit_ready(batches)]
+        if not batches:
             progress.missing -= 1
-        return Pending(progress, ProduceResponse(topics), unsubmitted)
+        return Pending(progress, ProduceResponse(topics), batches)
+
+    def _submit_ready(self, batches: list[Batch]) -> int:
+        """Submit or refuse the first batches, which need not wait, and return their number.
+
+        Each step has its own loop, because short loops stay in the processor's caches.
+        """
+        producers = []
+        for batch in batches:
+            producer = self.open.get(batch.key)
+            if producer is None or producer.must_wait(batch):
+                break
+            producers.append(producer)
+        now_ms = self.client.broker.clock.wall_ms()
+        room_bytes = TURN_BYTES
+        valid: list[Inbound] = []
+        refused = 0
+        for batch, producer in zip(batches, producers, strict=False):
+            try:
+                checked = check_records(batch.content, batch.header, producer.rules, now_ms)
+            except FAILURES as error:
+                self.fail(batch, error)
+                self._unyielded_bytes += TURN_BYTES  # it may have been decompressed
+                refused = 1
+                break
+            valid.append(checked)
+            room_bytes -= len(checked.content)
+            if room_bytes <= 0:
+                break
+        for batch, producer, checked in zip(batches, producers, valid, strict=False):
+            try:
+                self._publish(batch, producer, checked, now_ms)
+            except FAILURES as error:
+                self.fail(batch, error)
+                self._unyielded_bytes += len(checked.content)
+        return len(valid) + refused
 
     def _batch_of(
         self, topic: str, part: ProducePartition, progress: Progress

@@ -92,13 +92,23 @@ class PulsarConnection(asyncio.Protocol):
             self.client.abort()
 
     def _handle(self, data: bytes) -> None:
-        for name, body, batch in self._reader.feed(data):
-            if name == "send" and self._is_connected:
-                self._producers.send(body, batch)
-            elif (handle := self._commands.get(name)) is not None:
+        """Handle the commands in order, and consecutive batches together."""
+        sends: list[tuple[pb.Send, memoryview]] = []
+        try:
+            for name, body, batch in self._reader.feed(data):
+                if name == "send" and self._is_connected:
+                    sends.append((body, batch))
+                    continue
+                if sends:
+                    earlier = sends
+                    sends = []
+                    self._producers.send(earlier)
+                if (handle := self._commands.get(name)) is None:
+                    raise InvalidFrame(f"unexpected command {name}")
                 handle(body)
-            else:
-                raise InvalidFrame(f"unexpected command {name}")
+        finally:  # also the batches before an invalid frame
+            if sends:
+                self._producers.send(sends)
 
     # --- logging in
 

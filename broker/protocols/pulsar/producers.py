@@ -86,11 +86,22 @@ class Producers:
         self.client.streams += 1
         producer.start(request)
 
-    def send(self, request: pb.Send, batch: memoryview) -> None:
-        """Pass a batch to its producer. A batch for an unknown id is dropped."""
-        # The client may not have read yet that the producer was closed.
-        if (producer := self._all.get(request.producer_id)) is not None:
-            producer.send(request, batch)
+    def send(self, sends: list[tuple[pb.Send, memoryview]]) -> None:
+        """Pass each batch to its producer. A batch for an unknown id is dropped.
+
+        The checks have their own loop, because short loops stay in the processor's caches.
+        """
+        wall_ms = self.client.broker.clock.wall_ms
+        valid: list[Inbound | None] = []
+        for _, batch in sends:
+            try:
+                valid.append(check_batch(batch, wall_ms))
+            except (InvalidArgument, NotSupported):
+                valid.append(None)  # its producer refuses it, after the earlier ones
+        for (request, batch), checked in zip(sends, valid, strict=True):
+            # The client may not have read yet that the producer was closed.
+            if (producer := self._all.get(request.producer_id)) is not None:
+                producer.send(request, batch, checked)
 
     def close(self, request: pb.StreamRequest) -> None:
         """Close a producer. An unknown id counts as success."""
@@ -259,7 +270,7 @@ class Producer:
 
     # --- sending
 
-    def send(self, request: pb.Send, batch: memoryview) -> None:
+    def send(self, request: pb.Send, batch: memoryview, checked: Inbound | None) -> None:
         """Publish a batch, or queue it if the topic is congested. A closing producer drops it."""
         session = self._session
         if (
@@ -272,7 +283,7 @@ class Producer:
         if self._task is None and not (
             session.must_wait(len(batch)) or (self._may_resend and self._must_compare(session))
         ):
-            self._publish(session, request, batch)
+            self._publish(session, request, batch, checked)
             return
         self._waiting.append((request, memoryview(bytes(batch))))
         self._producers.count_waiting(self._account, len(batch) + SEND_OVERHEAD_BYTES)
@@ -287,7 +298,7 @@ class Producer:
                     await self._compare(session, *self._waiting[0])
                 request, batch = self._waiting.popleft()
                 self._producers.count_waiting(self._account, -len(batch) - SEND_OVERHEAD_BYTES)
-                self._publish(session, request, batch)
+                self._publish(session, request, batch, checked=None)
         self._task = None
         self._finish_if_done()
 
@@ -322,11 +333,13 @@ class Producer:
         except MagnetarError:  # the topic is closing, and the client sends the batch again
             session.bar()
 
-    def _publish(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
+    def _publish(
+        self, session: ProducerSession, request: pb.Send, batch: memoryview, checked: Inbound | None
+    ) -> None:
         if session.barred:
             return
         try:
-            checked = check_batch(batch, self._wall_ms)
+            checked = checked or check_batch(batch, self._wall_ms)
             self._has_chunks |= checked.is_chunk
             # Go's client names the transaction only in the command.
             transaction_id = transaction_id_of(request, checked.metadata)

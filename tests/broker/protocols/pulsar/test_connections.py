@@ -11,7 +11,7 @@ from broker.api.requests import AccessMode
 from broker.protocols.pulsar.errors import Code
 from broker.protocols.pulsar.frames import encode
 from broker.settings import PulsarLimits
-from magnetar import Client
+from magnetar import Client, InitialPosition
 from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
 from metadata.levels import EXTENDED_ENTRIES
@@ -37,6 +37,28 @@ async def test_a_malformed_frame_closes_only_its_connection():
                 await client.until_closed()
 
         await healthy.open_producer(TOPIC)
+
+
+async def test_batches_and_commands_that_arrive_together_are_handled_in_order(monkeypatch):
+    async with broker() as (node, sdk), connected(node.pulsar_address) as client:
+        await client.open_producer(TOPIC)
+        await client.open_producer(TOPIC, producer_id=2)
+        frames = []
+        with monkeypatch.context() as patch:
+            patch.setattr(client.writer, "write", frames.append)
+            client.publish(b"before the close", 0)
+            client.send("close_producer", stream_id=1, request_id=9)
+            client.publish(b"after the close", 1)
+            client.publish(b"before the invalid frame", 0, producer_id=2)
+
+        client.writer.write(b"".join(frames) + b"\x7f" + bytes(7))
+        await client.until_closed()
+
+        async with await sdk.subscribe(
+            TOPIC, "all", initial_position=InitialPosition.Earliest
+        ) as consumer:
+            values = [(await consumer.receive()).value for _ in range(2)]
+        assert values == [b"before the close", b"before the invalid frame"]
 
 
 @pytest.mark.parametrize(
