@@ -109,6 +109,8 @@ class Config:
     max_ledger_entries: int = 1_000
     page_ledgers: int = 500
     """Ledgers per page of a topic's record; see `metadata.ledger_pages`."""
+    has_second_ledger: bool = False
+    """Whether each owner of the log also writes a ledger that no other owner fences (R23)."""
     slow_bookie_bytes: int = 64 << 20
     memory_budget_bytes: int = 0
     max_stripe_entries: int = 3
@@ -208,6 +210,7 @@ def draw(seed: int, workload: str) -> Config:
     _draw_striping(config)
     config.memory_budget_bytes = random.Random(f"{seed}/memory").choice((0, 0, 0, 256, 8_000))
     config.page_ledgers = random.Random(f"{seed}/pages").choice((1, 1, 2, 500))
+    config.has_second_ledger = seed % 20 == 17 and not config.repair
     return config
 
 

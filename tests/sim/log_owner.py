@@ -9,6 +9,7 @@ from ledger.driver import LedgerLimits, LedgerStore
 from ledger.framed_client import BookieClientLimits, FramedBookieClient
 from ledger.managed_log import LogPolicy, ManagedLog
 from ledger.position import Position
+from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import LedgerClosed, LedgerError, MagnetarError
 from magnetar.ids import BrokerId, EntryId
 from metadata.bookies import BookieRepository
@@ -98,9 +99,10 @@ class LogOwner(LedgerUser):
         super().__init__(world, name)
         self.log: ManagedLog | None = None
         self.terms = 0
+        self._second: LedgerWriterHandle | None = None
 
     def begin(self) -> None:
-        self.log = None
+        self.log = self._second = None
 
     async def main(self) -> None:
         ledgers = await self.open_ledgers()
@@ -108,11 +110,18 @@ class LogOwner(LedgerUser):
             await self.world.leading(self)
             fenced = asyncio.Event()
             try:
+                if self.world.config.has_second_ledger:
+                    await self._renew_second(ledgers)
                 log = await self.open_log(ledgers, fenced)
                 await self._lead(log, fenced)
             except MagnetarError as error:
                 self.world.trace.note("term ends", f"{self.incarnation} {type(error).__name__}")
                 await self.clock.sleep(0.05)
+
+    async def _renew_second(self, ledgers: LedgerStore) -> None:
+        """Keep a ledger whose adds succeed in the requests in which the log's are refused."""
+        if self._second is None or self._second.error is not None:
+            self._second = await ledgers.create(self.world.config.quorums)
 
     async def _lead(self, log: ManagedLog, fenced: asyncio.Event) -> None:
         self.terms += 1
@@ -141,6 +150,8 @@ class LogOwner(LedgerUser):
                     self._on_done(producer, sequence),
                 )
                 sequence += 1
+            if self._second is not None and self._second.error is None:
+                self._second.add_nowait(b"second", lambda result: None)
             if chance.random() < 0.3:
                 world.append_state(log, producer)
             if chance.random() < 0.02:

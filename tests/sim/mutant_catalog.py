@@ -377,7 +377,7 @@ CATALOG: tuple[Mutant, ...] = (
         "request_confirmed_by_any_status",
         "R23: a refused add counts as stored if another add of its request is",
         ("ledger/outbox.py", "statuses.count(_OK) == len(statuses)", "_OK in statuses"),
-        workload="cluster",
+        workload="log",
     ),
     _mutant(
         "shared_reply_counts_for_all_bookies",
@@ -487,11 +487,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "split_group_confirmed_by_its_first_entry",
         "R22: a group that is added entry by entry counts as stored once one entry is",
-        (
-            "ledger/wire.py",
-            "    for one in group.singles():\n",
-            "    left = 1\n    for one in group.singles()[:1]:\n",
-        ),
+        ("bookie/adds.py", "AddRecords.of(group.singles())", "AddRecords.of(group.singles()[:1])"),
         workload="log",
     ),
     _mutant(
