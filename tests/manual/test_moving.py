@@ -88,8 +88,10 @@ def test_a_table_view_has_the_values_of_a_copied_pulsar_topic(follow, standalone
 
     login = pulsar.AuthenticationToken(token_of("billing"))
     with closing(pulsar.Client(new_url, authentication=login)) as client:
-        view = client.create_table_view(topic)
-        assert [view.get(key) for key in ("apple", "pear", "fig")] == [b"4", None, b"3"]
+        # The client returns a view of several partitions before it has applied all their messages.
+        first, second = map(client.create_table_view, client.get_topic_partitions(topic))
+        values = [first.get(key) or second.get(key) for key in ("apple", "pear", "fig")]
+        assert values == [b"4", None, b"3"]
 
 
 async def test_a_device_keeps_its_password_and_its_own_topics(follow):
