@@ -19,6 +19,7 @@ from tests.sim.run import main
 ONCE_FAILED = (
     (305221181, "cluster"),  # a topic with a full memtable is fenced while it loads
     (305221201, "cluster"),
+    (991292, "cluster"),  # the ledger that unloading closes is due for offloading
     (365725546, "cluster"),  # a worker dies while its topic is handed over
     (304675774, "cluster"),  # a worker dies shortly before its broker stops
     (296533921, "cluster"),  # bookies register while a broker is cut off between two pings
