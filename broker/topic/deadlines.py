@@ -93,22 +93,17 @@ class Deadlines:
         is_unchanged = self._last_round.state == self._state()
         checked_ms = self._last_round.began_ms if is_unchanged else 0
         times_ms = [time_ms for time_ms in self._possible_ms() if time_ms >= checked_ms]
-        has_tried = (
-            is_unchanged and self._same_rounds >= ROUNDS_FOR_WORK and not self._has_ended_ledger()
-        )
+        has_tried = is_unchanged and self._same_rounds >= ROUNDS_FOR_WORK
         for time_ms in self._exact_ms():
             is_stuck = has_tried and time_ms < self._loaded_ms
             times_ms.append(now_ms + RETRY_MS if is_stuck else time_ms)
         return min([NEVER, *times_ms])
 
-    def _has_ended_ledger(self) -> bool:
-        """Return whether a ledger was closed after the last round, which could not offload it."""
-        last = self._topic.log.managed.record.ledgers[-1:]
-        return any(info.entries > 0 and info.closed_ms > self._last_round.began_ms for info in last)
-
     def _state(self) -> object:
         topic = self._topic
+        to_offload = () if topic.offloader.unavailable else topic.offloader.due()
         return (
+            [info.ledger_id for info in to_offload],  # closing can add one that no round has tried
             topic.policies,
             topic.holds.kept_from(),
             topic.log.end_ordinal,
