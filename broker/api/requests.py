@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, IntEnum
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, overload
 from urllib.parse import unquote
 
 from broker.api.connection import Connection, TenantUse
@@ -33,6 +33,9 @@ from tenants.roles import split_role
 REDRIVE_TIMEOUT_S = 30.0
 WHOLE_ENTRY = -1
 """The batch index that selects all messages of an entry."""
+
+EntryKey = tuple[int, int]
+"""Identifies an entry by its ledger id and its entry id."""
 
 
 class ChecksumMismatch(InvalidFrame):
@@ -357,6 +360,30 @@ class MessagePosition:
         return (mask & -mask).bit_length() - 1 if inclusive else mask.bit_length()
 
 
+class EntryIds(Sequence[MessagePosition]):
+    """The positions of whole entries of one ledger, without an object for each."""
+
+    __slots__ = ("entry_ids", "ledger_id")
+
+    def __init__(self, ledger_id: int, entry_ids: list[int]) -> None:
+        self.ledger_id = ledger_id
+        self.entry_ids = entry_ids
+
+    def __len__(self) -> int:
+        return len(self.entry_ids)
+
+    @overload
+    def __getitem__(self, index: int) -> MessagePosition: ...
+
+    @overload
+    def __getitem__(self, index: slice) -> EntryIds: ...
+
+    def __getitem__(self, index: int | slice) -> MessagePosition | EntryIds:
+        if isinstance(index, slice):
+            return EntryIds(self.ledger_id, self.entry_ids[index])
+        return MessagePosition(self.ledger_id, self.entry_ids[index])
+
+
 def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int], int]:
     """Return a bitmap of the selected messages for each (ledger id, entry id) in `positions`.
 
@@ -435,12 +462,6 @@ class Delivery(NamedTuple):
     """
     last_chance: bool = False
     """True if the messages in `suspects` reach the `max_deliveries` limit with this delivery."""
-
-
-class WholeDelivery(Delivery):
-    """The first delivery of a whole entry, which is neither a chunk nor encrypted."""
-
-    __slots__ = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -571,7 +592,7 @@ class OpenConsumer:
     whole_entries: bool = False
     """If true, only compaction cuts an entry. It is divided to share work, not to fit limits."""
     takes_shares: bool = True
-    """If false, an entry that is this consumer's turn is not divided among idle consumers."""
+    """If false, an entry for which this consumer is next is not divided among idle consumers."""
     cuts_erased: bool = False
     """If true, so does erasure (C6), when all that is left of the entry is sent at once."""
     priority_level: int = 0
@@ -582,6 +603,8 @@ class OpenConsumer:
     """If true, the consumer gets only what compaction has kept of the compacted messages."""
     shares_compacted: bool = False
     """If true, a shared subscription may have `read_compacted`, as Kafka's share groups need."""
+    is_pulled: bool = False
+    """If true, its backlog only says whether a pull is full, so that each entry needs a check."""
     is_group_member: bool = False
     """If true, this pull consumer may have its own filter, and may change the order in use."""
     hash_ranges: HashRanges | None = None

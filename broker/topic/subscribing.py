@@ -29,6 +29,7 @@ from broker.topic.state.state_records import (
 )
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.admission import attach
 from broker.topic.subscriptions.agreement import settings_of
 from broker.topic.subscriptions.by_name import Subscriptions
 from broker.topic.subscriptions.start import (
@@ -120,8 +121,15 @@ class Subscribing:
             else:
                 subscription = await self._add_reader(request)
             try:
-                session = await subscription.attach(
-                    request, deliver, ended, backlog_bytes, on_event
+                session = await attach(
+                    subscription,
+                    request,
+                    host=self._topic,
+                    limits=self._limits,
+                    deliver=deliver,
+                    ended=ended,
+                    backlog_bytes=backlog_bytes,
+                    on_event=on_event,
                 )
             except (ConsumerBusy, InvalidArgument):
                 if not subscription.consumers:
@@ -138,7 +146,7 @@ class Subscribing:
             self._topic.refuse_if_closing()
         session.skipped_messages = skipped
         if subscription.is_new and is_later_topic(request, self._log.managed.record.created_ms):
-            session.missed_messages = self._log.messages_between(0, subscription.start)
+            session.missed_messages = self._log.messages_between(0, subscription.progress.start)
         session.unread, subscription.unread = subscription.unread, NO_UNREAD
         subscription.is_new = False
         return session
@@ -361,7 +369,7 @@ class Subscribing:
 
     def _forget(self, subscription: Subscription) -> None:
         if self._by_name.get(subscription.name) is subscription:
-            self.ended_traffic.add(subscription.dispatcher.traffic)
+            self.ended_traffic.add(subscription.traffic)
             del self._by_name[subscription.name]
             self._topic.inactivity.used(subscription.name)
             self._topic.forward_queues.forget(subscription.name)
@@ -369,7 +377,7 @@ class Subscribing:
                 feature.subscription_deleted(subscription)
             self._topic.quota.check_soon()
         self.served.pop(subscription, None)
-        subscription.forgotten()
+        subscription.end(None)
 
     def release(self, subscription: Subscription) -> None:
         """Stop waking a subscription that has no consumers, and remove it unless it is durable."""
@@ -378,8 +386,8 @@ class Subscribing:
             subscription.close()
             if subscription in self.readers:
                 self.readers.remove(subscription)
-                self.ended_traffic.add(subscription.dispatcher.traffic)
+                self.ended_traffic.add(subscription.traffic)
             if self._by_name.get(subscription.name) is subscription:
-                self.ended_traffic.add(subscription.dispatcher.traffic)
+                self.ended_traffic.add(subscription.traffic)
                 del self._by_name[subscription.name]
                 self._topic.forward_queues.forget(subscription.name)

@@ -82,6 +82,7 @@ from magnetar.errors import (
 from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
+from serverlib.next_turn import report_exception
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
@@ -313,7 +314,7 @@ class Topic:
     def outgoing_counters(self) -> list[TrafficCounter]:
         """Return the counters of all deliveries since the topic was loaded."""
         return [
-            *(subscription.dispatcher.traffic for subscription in self.subscriptions()),
+            *(subscription.traffic for subscription in self.subscriptions()),
             self.subscribing.ended_traffic,
             *(() if self.fetcher is None else (self.fetcher.traffic,)),
         ]
@@ -360,7 +361,7 @@ class Topic:
         if not self._notify_scheduled:
             if self.subscribing.served or self.fetcher or self.features.created:
                 self._notify_scheduled = True
-                self._next_turn.call(self.wake_dispatch)
+                self._next_turn.call(self._offer_new_entries)
             self.expiry_timer.check_soon()
             self.replication.messages_stored()
 
@@ -444,7 +445,7 @@ class Topic:
         for feature in self.features:
             feature.messages_erased()
         for subscription in [*self.subscriptions()]:
-            await subscription.dispatcher.skip_erased()
+            await subscription.skip_erased()
 
     def owed_changed(self) -> None:
         """Check the backlog quota, because the size of the owed messages has changed."""
@@ -493,10 +494,22 @@ class Topic:
         await self._site.until_reached(wait)
 
     def wake_dispatch(self) -> None:
-        """Wake the dispatcher of every subscription that has consumers."""
-        self._notify_scheduled = False
+        """Schedule a pass of dispatch for every subscription that has consumers."""
         for subscription in self.subscribing.served:
-            subscription.dispatcher.schedule()
+            subscription.wake()
+        self._wake_readers()
+
+    def _offer_new_entries(self) -> None:
+        """Run the passes of all subscriptions, one after the other, while the entries are hot."""
+        self._notify_scheduled = False
+        for subscription in [*self.subscribing.served]:
+            try:
+                subscription.offer_new_entries()
+            except Exception as error:  # a fault of one must not stop the others
+                report_exception(error)
+        self._wake_readers()
+
+    def _wake_readers(self) -> None:
         for feature in self.features:
             feature.wake()
         if self.fetcher is not None:
@@ -698,7 +711,7 @@ class Topic:
         try:
             async with timeout_after(self._limits.drain_timeout_s):
                 for subscription in self.subscriptions():
-                    subscription.dispatcher.paused = True
+                    subscription.pause()
                 await all_done(subscription.flushed() for subscription in self.subscriptions())
                 while (self.log.pending_entries or self.schedule.in_flight) and not self.closed:
                     await self._clock.sleep(0.002)
@@ -745,8 +758,7 @@ class Topic:
         if self.fetcher is not None:
             self.fetcher.wake()
         for subscription in self.subscriptions():
-            subscription.close()
-            subscription.acknowledging.complete(error)
+            subscription.end(error)
             for consumer in list(subscription.consumers):
                 consumer.end(error)
         self.log.managed.abandon(str(error))

@@ -170,7 +170,7 @@ CATALOG = (
         (
             Change(
                 "broker/topic/subscriptions/aborts.py",
-                "if host.dispatcher.consumers and not host.dispatcher.mode.cumulative:",
+                "if dispatcher.consumers and not dispatcher.mode.cumulative:",
                 "if True:",
             ),
             Change("broker/topic/subscriptions/aborts.py", "self._redeliver_prefetched()", "pass"),

@@ -504,9 +504,9 @@ CATALOG: tuple[Mutant, ...] = (
         "acknowledgement_answered_before_durable",
         "an acknowledgement is confirmed before its delta is on the ack quorum",
         (
-            "broker/topic/subscriptions/acknowledging.py",
-            "            self._waiting.append(complete)\n            self.schedule_flush()\n",
-            "            self.schedule_flush()\n            complete(None)\n",
+            "broker/topic/subscriptions/progress_writer.py",
+            "        self._waiting.append(on_done)\n",
+            "        on_done(None)\n",
         ),
         workload="cluster",
     ),
@@ -524,9 +524,9 @@ CATALOG: tuple[Mutant, ...] = (
         "delayed_failure_forgotten",
         "a message whose delay is over does not get its turn",
         (
-            "broker/topic/dispatch/outcomes.py",
-            "        for entry, mask, ordered in self._waiting.due(now_s):\n",
-            "        for entry, mask, ordered in self._waiting.due(now_s)[1:]:\n",
+            "broker/topic/dispatch/outstanding.py",
+            "in self.waiting.due(now_s):",
+            "in self.waiting.due(now_s)[1:]:",
         ),
         workload="cluster",
     ),
@@ -535,10 +535,8 @@ CATALOG: tuple[Mutant, ...] = (
         "one unacknowledged entry of a consumer that left is never redelivered",
         (
             "broker/topic/dispatch/outcomes.py",
-            "        for key in list(consumer.held):\n"
-            "            self.take_back(consumer, key, -1, UNUSED if",
-            "        for key in list(consumer.held)[1:]:\n"
-            "            self.take_back(consumer, key, -1, UNUSED if",
+            "entries_of(consumer):\n            self.take_back(consumer, key, -1, UNUSED if",
+            "entries_of(consumer)[1:]:\n            self.take_back(consumer, key, -1, UNUSED if",
         ),
         workload="cluster",
     ),
@@ -557,7 +555,7 @@ CATALOG: tuple[Mutant, ...] = (
         "an entry is delivered whole though some of its messages are acknowledged",
         (
             "broker/topic/dispatch/sender.py",
-            "        mask &= ~self.host.cursor.mask(entry.first_ordinal, entry.count)\n",
+            "        mask &= ~self.progress.cursor.mask(entry.first_ordinal, entry.count)\n",
             "",
         ),
         workload="cluster",
@@ -566,9 +564,9 @@ CATALOG: tuple[Mutant, ...] = (
         "whole_entries_ignore_holes",
         "entries that are sent together include acknowledged ones",
         (
-            "broker/topic/dispatch/whole_entries.py",
-            "sender.host.cursor.mask(ordinal, free_messages) | 1 << free_messages",
-            "1 << free_messages",
+            "broker/topic/dispatch/next_run.py",
+            "if acknowledged := progress.cursor.mask(first, ordinals[end] - first):",
+            "if acknowledged := 0:",
         ),
         workload="cluster",
     ),
@@ -576,9 +574,9 @@ CATALOG: tuple[Mutant, ...] = (
         "whole_acknowledgements_not_written",
         "M4: entries that are acknowledged together are left out of the next record",
         (
-            "broker/topic/subscriptions/acknowledging.py",
-            "        self._delta.add_chunks(acknowledged.chunks.items())\n",
-            "",
+            "broker/topic/state/progress.py",
+            "        self.cursor.add_mask(first, mask)\n        if self._durable:\n",
+            "        self.cursor.add_mask(first, mask)\n        if False:\n",
         ),
         workload="cluster",
     ),
@@ -1631,8 +1629,8 @@ CATALOG: tuple[Mutant, ...] = (
         "M22: a reader continues after the entries that the memory budget has evicted",
         (
             "broker/topic/log/log_reader.py",
-            "self._next_ordinal = self._buffer[0].first_ordinal",
-            "self._entry_id = self._buffer[-1].entry_id",
+            "self._next_ordinal = self._buffer[0].ordinals[self._place]",
+            "self._entry_id = self._buffer[-1].entries[-1].entry_id",
         ),
         workload="cluster",
     ),
@@ -1684,7 +1682,7 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "txn_cumulative_covers_aborted",
         "X8: the acknowledgement of a prefetched message covers the inputs of an abort",
-        ("broker/topic/subscriptions/aborts.py", "if not self._aborts:", "if True:"),
+        ("broker/topic/subscriptions/aborts.py", "if not self._progress.aborted:", "if True:"),
         workload="transactions",
     ),
     _mutant(

@@ -162,7 +162,6 @@ class ShareConsumer:
 
     def attached(self, session: ConsumerSession, topic: Topic) -> None:
         """Start using the opened session. Raises `error` if the broker has already ended it."""
-        session.is_pulled = True
         if self.error is not None:
             raise self.error
         self.session, self._topic = session, topic

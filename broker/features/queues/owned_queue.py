@@ -179,8 +179,9 @@ class OwnedQueue:
             return WAITING_TTL_MS if self._unlimited else ZERO_TTL_MS
         return 0 if ttl_ms == NO_TTL else ttl_ms
 
-    def _ttl_ms_at(self, ordinal: int) -> int:
-        return 0 if self._policies is None else self._applied_ttl_ms(self._ttls.at(ordinal))
+    def _ttl_ms_at(self, ordinal: int) -> tuple[int, int]:
+        ttl_ms = 0 if self._policies is None else self._applied_ttl_ms(self._ttls.at(ordinal))
+        return ttl_ms, self._ttls.next_change(ordinal)
 
     async def apply_new_rules(self) -> None:
         """Wait for a lease. If the rules have changed, apply them to the waiting messages."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_right
 from dataclasses import dataclass
 from typing import Final
@@ -36,6 +37,11 @@ class TtlHistory(FeatureRecord):
     def at(self, ordinal: int) -> int:
         """Return the time to live of a message."""
         return max(self.ttls_ms[self._index(ordinal)], self.ttls_ms[-1])
+
+    def next_change(self, ordinal: int) -> int:
+        """Return the first later ordinal for which `at` may return another time."""
+        following = self._index(ordinal) + 1
+        return self.ordinals[following] if following < len(self.ordinals) else sys.maxsize
 
     def longest(self, floor: int) -> int:
         """Return the longest time to live of the messages from `floor` on."""

@@ -1,8 +1,4 @@
-"""Keeps the acknowledgements of transactions pending, and then applies or releases them (X6).
-
-A pending message stays with its consumer. If it comes back, for example because the consumer has
-left, it waits for the outcome instead of being redelivered.
-"""
+"""Checks the acknowledgements of a transaction for conflicts, and makes their records (X6)."""
 
 from __future__ import annotations
 
@@ -10,8 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from broker.api.requests import MessagePosition
-from broker.topic.dispatch.waiting import Wait
-from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.transaction_records import AcknowledgementsPending, CursorId, PendingEntry
@@ -36,7 +30,7 @@ async def entry_of(
 ) -> PendingEntry:
     """Return the messages at a position. Raises InvalidArgument or TransactionConflict."""
     key = position.ledger_id, position.entry_id
-    span = subscription.dispatcher.outcomes.span_of(key)
+    span = subscription.pending.span_of(key)
     if span is None or position.append_time_ms:
         entry = await subscription.acknowledging.entry_of(position)
         if entry is None:
@@ -89,7 +83,7 @@ def records_for(
                 raise _conflict(subscription, one[:2], "another transaction acknowledges it")
             if mask & subscription.cursor.mask(first, one.messages):
                 raise _conflict(subscription, one[:2], "it is already acknowledged")
-            if mask & _dead_letters(subscription, one):
+            if mask & subscription.exhausted_mask(one[:2]):
                 raise _conflict(subscription, one[:2], "it is becoming a dead letter")
             wanted[first] = one._replace(mask=mask | (wanted[first].mask if first in wanted else 0))
     if cumulative:  # `reserve` needs its entry
@@ -105,17 +99,7 @@ def records_for(
 
 
 def _overtaken_by(subscription: Subscription, last: PendingEntry, abort_epoch: int) -> Ranges:
-    """Return the aborted messages that a cumulative acknowledgement must leave out (X8).
-
-    Raises TransactionConflict if the application may have received them again, because to leave
-    them out would then repeat their results.
-    """
-    ordinal = last.first_ordinal + last.mask.bit_length() - 1
-    found = subscription.aborts.overtaken_by(ordinal, abort_epoch)
-    if found and (
-        subscription.positioning.rewind_older_sdk()
-        or not subscription.aborts.was_sent_before(last, found)
-    ):
+    if (found := subscription.pending.overtaken_by(last, abort_epoch)) is None:
         why = "it may have overtaken the messages of an aborted transaction"
         raise _conflict(subscription, last[:2], why)
     return found
@@ -130,21 +114,9 @@ def _covered_by(
         if first < begin and mask & ~own.get(first, 0):
             why = "another transaction acknowledges an earlier message"
             raise _conflict(subscription, last[:2], why)
-    yield from _tracked_before(subscription, begin)
+    yield from subscription.pending.tracked_before(begin)
     earlier = full_mask(last.mask.bit_length()) & ~subscription.cursor.mask(begin, last.messages)
     yield last._replace(mask=last.mask | earlier)
-
-
-def _tracked_before(subscription: Subscription, end: int) -> Iterator[PendingEntry]:
-    dispatcher = subscription.dispatcher
-    for key in dict.fromkeys([*dispatcher.in_flight.entries, *dispatcher.waiting.entries]):
-        if (span := dispatcher.outcomes.span_of(key)) is not None and span[0] < end:
-            yield PendingEntry(*key, *span, dispatcher.outcomes.tracked_mask(key))
-
-
-def _dead_letters(subscription: Subscription, entry: PendingEntry) -> int:
-    waiting = subscription.dispatcher.waiting.get((entry.ledger_id, entry.entry_id))
-    return sum(one.mask for one in waiting.parts if one.wait is Wait.DEAD_LETTER) if waiting else 0
 
 
 def _conflict(subscription: Subscription, key: Sequence[int], why: str) -> TransactionConflict:
@@ -152,47 +124,3 @@ def _conflict(subscription: Subscription, key: Sequence[int], why: str) -> Trans
         f"cannot acknowledge message {key[0]}:{key[1]} of {subscription.topic_name} for"
         f" {subscription.name!r}: {why}; abort the transaction"
     )
-
-
-def reserve(subscription: Subscription, record: AcknowledgementsPending) -> None:
-    """Mark a record's messages as pending, so that no other transaction can acknowledge them."""
-    counts, pending = subscription.counts, subscription.counts.pending
-    for one in record.entries:
-        pending[one.first_ordinal] = pending.get(one.first_ordinal, 0) | one.mask
-        if one.first_ordinal < record.floor:
-            counts.pending_below = max(counts.pending_below, one.first_ordinal)
-
-
-def apply(subscription: Subscription, record: AcknowledgementsPending) -> None:
-    """Acknowledge the messages of a committed transaction's record."""
-    for one in record.entries:
-        subscription.acknowledge_skipped(StoredEntry(*one[:4], 0, b""), one.mask)
-    subscription.acknowledge_below(record.floor)
-    subscription.acknowledging.committed()
-    subscription.wake()
-
-
-def protect(subscription: Subscription, records: Sequence[AcknowledgementsPending]) -> None:
-    """Store which messages an aborted transaction had acknowledged (X8).
-
-    Call this before the outcome is written, so that the next owner has both.
-    """
-    entries = (one for record in records for one in record.entries)
-    subscription.aborts.protect(entries, max(one.floor for one in records))
-
-
-def release(subscription: Subscription, records: Sequence[AcknowledgementsPending]) -> None:
-    """End a transaction's reservations, and redeliver the messages unless they are acknowledged."""
-    counts, pending = subscription.counts, subscription.counts.pending
-    floor = max(one.floor for one in records)
-    below = counts.pending_below if floor else 0
-    counts.pending_below -= below
-    entries = []
-    for one in (one for record in records for one in record.entries):
-        if others := pending.pop(one.first_ordinal, 0) & ~one.mask:
-            pending[one.first_ordinal] = others
-        if mask := one.mask & ~subscription.cursor.mask(one.first_ordinal, one.messages):
-            entries.append(one._replace(mask=mask))
-    entries += _tracked_before(subscription, below) if below else ()
-    if entries or subscription.cursor.floor < floor:
-        subscription.redelivering.release_pending(entries, floor)

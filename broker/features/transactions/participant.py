@@ -80,7 +80,7 @@ class Participant:
         for transaction in self._state.open.values():
             self._pending_entries += _entries_of(transaction.acknowledgements)
             for subscription, record in self._current(transaction.acknowledgements):
-                acknowledgements.reserve(subscription, record)
+                subscription.pending.reserve(record)
         self._start_resolving(at_once=True)
 
     async def _store(self, records: Sequence[ParticipantRecord | OffsetsPending]) -> None:
@@ -155,7 +155,7 @@ class Participant:
             )
         self._pending_entries += _entries_of(records)
         for record in records:
-            acknowledgements.reserve(subscription, record)
+            subscription.pending.reserve(record)
         await self._store(records)
 
     def _current(
@@ -230,7 +230,7 @@ class Participant:
             for ranges in self._state.unrecorded(transaction, host.log.end_ordinal):
                 host.write_state(ranges, lambda _error: None)
             for subscription, records in self._by_subscription(transaction).items():
-                acknowledgements.protect(subscription, records)
+                subscription.pending.protect(records)
         if (released := self._release(transaction)) is not None:
             host.write_state(released, lambda _error: None)
         transaction.ending = TransactionEnded(transaction.info.transaction_id, transaction.status)
@@ -239,7 +239,7 @@ class Participant:
         self._release(transaction)  # the write may have been slow
         self._pending_entries -= _entries_of(transaction.acknowledgements)
         for subscription, records in self._by_subscription(transaction).items():
-            acknowledgements.release(subscription, records)
+            subscription.pending.release(records)
         host.touch()
         host.messages_stored()
 
@@ -259,7 +259,7 @@ class Participant:
         """Write a committed transaction's acknowledgements and offsets. A repeat is harmless."""
         subscriptions: dict[Subscription, None] = {}
         for subscription, record in self._current(transaction.acknowledgements):
-            acknowledgements.apply(subscription, record)
+            subscription.pending.apply(record)
             subscriptions[subscription] = None
         await all_done(one.flushed() for one in subscriptions)
         latest: dict[str, dict[str, Commit]] = {}

@@ -97,7 +97,7 @@ def pulsar_values(
         yield PAUSE
     for subscriptions in slices([*snapshot.subscriptions.items()]):
         for labels, subscription in subscriptions:
-            traffic = subscription.dispatcher.traffic.read(now_s)
+            traffic = subscription.traffic.read(now_s)
             recent["subscription_msg_rate_out"][labels] = traffic.messages_per_second
             recent["subscription_msg_throughput_out"][labels] = traffic.bytes_per_second
         yield PAUSE

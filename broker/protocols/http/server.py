@@ -168,7 +168,7 @@ class BrokerHttp:
                                 "type": one.kind.name.lower(),
                                 "consumers": len(one.consumers),
                                 "backlog": one.backlog_messages,
-                                "blocked": one.dispatcher.problem,
+                                "blocked": one.read_problem,
                             }
                             for one in topic.subscriptions()
                         ],

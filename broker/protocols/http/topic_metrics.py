@@ -138,7 +138,7 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
     ),
     "topic_throttled_subscriptions": _of_subscriptions(
         "Subscriptions and readers that a dispatch rate slows down.",
-        lambda one: one.dispatcher.throttled_by is not None,
+        lambda one: one.throttled_by is not None,
     ),
     "replication_sent_messages_total": _Line(
         "Messages that other clusters have confirmed.", lambda one: one.meters.replicated.messages
@@ -159,10 +159,10 @@ _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
     ),
     "subscription_unacknowledged_messages": _Line(
         "Messages delivered and not acknowledged yet.",
-        lambda one: one.dispatcher.in_flight.messages,
+        lambda one: one.messages_in_flight,
     ),
     "subscription_delivered_messages_total": _Line(
-        "Messages sent to consumers.", lambda one: one.dispatcher.traffic.messages
+        "Messages sent to consumers.", lambda one: one.traffic.messages
     ),
     "subscription_consumers": _Line("Connected consumers.", lambda one: len(one.consumers)),
 }

@@ -262,6 +262,7 @@ class ShareSessions:
             cuts_erased=True,
             read_compacted=await needs_compacted(partition, group),
             shares_compacted=True,
+            is_pulled=True,
         )
         max_positions = broker.settings.limits.acknowledge_positions
         one = ShareConsumer(call.configs.lock_rules, max_positions, broker.clock)

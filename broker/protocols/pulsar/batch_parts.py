@@ -5,14 +5,14 @@ docs/adr/pulsar.md describes the behaviour of the clients on which this relies.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from broker.api.requests import WHOLE_ENTRY, Delivery, MessagePosition
+from broker.api.requests import WHOLE_ENTRY, Delivery, EntryKey, MessagePosition
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.index_support import Guesses, IndexSupport
 from broker.protocols.pulsar.outbound import Outbound, PartForm
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.in_flight import Key
 from magnetar.entry import parse_prefix
 from serverlib.runtime.cycles import free_when_unused
 
@@ -35,8 +35,8 @@ class BatchParts:
             clock=client.broker.clock,
             on_timeout=self._take_back_unconfirmed,
         )
-        self._unconfirmed: dict[Key, None] = {}
-        self._with_gaps: set[Key] = set()
+        self._unconfirmed: dict[EntryKey, None] = {}
+        self._with_gaps: set[EntryKey] = set()
         self._prune_at = SPARE_ENTRIES
 
     @property
@@ -77,13 +77,13 @@ class BatchParts:
             return whole._replace(pending=left)
         return whole
 
-    def _completes_rest(self, key: Key, *, default: bool) -> bool:
+    def _completes_rest(self, key: EntryKey, *, default: bool) -> bool:
         """Return whether the client is expected to acknowledge a batch that has a bitmap."""
         if self._client.java_version >= JAVA_COMPLETES_PARTS:
             return True
         return self._relies_on_indexes(key, default=default)
 
-    def _relies_on_indexes(self, key: Key, *, default: bool) -> bool:
+    def _relies_on_indexes(self, key: EntryKey, *, default: bool) -> bool:
         if not self._support.assume(default=default):
             return False
         if len(self._with_gaps) + len(self._unconfirmed) > self._prune_at:
@@ -103,14 +103,14 @@ class BatchParts:
         self._unconfirmed.clear()
         self._session.give_back(positions)
 
-    def expect_no_indexes(self, key: Key) -> None:
+    def expect_no_indexes(self, key: EntryKey) -> None:
         """Note that an entry was acknowledged as a whole, or sent as single messages after all."""
         if key in self._unconfirmed:
             del self._unconfirmed[key]
             if not self._unconfirmed:
                 self._support.stop_waiting()
 
-    def allows_all(self, positions: list[MessagePosition]) -> bool:
+    def allows_all(self, positions: Sequence[MessagePosition]) -> bool:
         """Return True if `may_acknowledge` would allow each position, and learn nothing from it."""
         if not self.is_empty or self._session.has_divided:
             return False
@@ -126,7 +126,7 @@ class BatchParts:
         key = position.ledger_id, position.entry_id
         self.expect_no_indexes(key)
         if key in self._with_gaps:
-            if key in self._session.held:
+            if self._session.has_entry(key):
                 self._session.give_back([position])
             return False
         return not (self._client.java_version and self._session.is_divided(key))

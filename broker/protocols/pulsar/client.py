@@ -70,6 +70,11 @@ class Client:
         """Return the size by which dispatch decides whether to pause."""
         return self._backlog_limit if self.unsent.is_full else self.unsent_bytes()
 
+    @property
+    def is_full(self) -> bool:
+        """Whether deliveries must wait until the socket has taken more."""
+        return self.backlog_bytes() >= self._backlog_limit
+
     def unsent_bytes(self) -> int:
         """Return the number of bytes that were written but have not reached the socket."""
         return self._frames.size_bytes + (

@@ -1248,6 +1248,54 @@ class Ack(_message.Message):
 Global___Ack: _TypeAlias = Ack  # noqa: Y015
 
 @_typing.final
+class AckColumns(_message.Message):
+    """An `Ack` whose ids are read as columns. Protobuf merges the repetitions of a singular message."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class Ids(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        LEDGER_ID_FIELD_NUMBER: _builtins.int
+        ENTRY_ID_FIELD_NUMBER: _builtins.int
+        PENDING_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def ledger_id(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        @_builtins.property
+        def entry_id(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        @_builtins.property
+        def pending(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+        def __init__(
+            self,
+            *,
+            ledger_id: _abc.Iterable[_builtins.int] | None = ...,
+            entry_id: _abc.Iterable[_builtins.int] | None = ...,
+            pending: _abc.Iterable[_builtins.int] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["entry_id", b"entry_id", "ledger_id", b"ledger_id", "pending", b"pending"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    MESSAGE_IDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def message_ids(self) -> Global___AckColumns.Ids: ...
+    def __init__(
+        self,
+        *,
+        message_ids: Global___AckColumns.Ids | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["message_ids", b"message_ids"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message_ids", b"message_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AckColumns: _TypeAlias = AckColumns  # noqa: Y015
+
+@_typing.final
 class AckResult(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
 from broker.access.rules import Resource
 from broker.api.connection import TenantUse
@@ -20,7 +20,6 @@ from broker.api.requests import (
     OpenConsumer,
     Repositioned,
     SubscriptionKind,
-    WholeDelivery,
 )
 from broker.api.single_ids import EARLY_CHUNK
 from broker.protocols.pulsar import commands_pb2 as pb
@@ -28,7 +27,7 @@ from broker.protocols.pulsar.batch_parts import BatchParts
 from broker.protocols.pulsar.client import NO_REQUEST, Client, Work
 from broker.protocols.pulsar.erased_batches import ErasedBatches
 from broker.protocols.pulsar.errors import ConsumerNotFound, error_fields
-from broker.protocols.pulsar.frames import DeliveryEncoder, encode, text
+from broker.protocols.pulsar.frames import encode, text
 from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import (
@@ -47,15 +46,16 @@ from broker.protocols.pulsar.outbound import (
     messages_of,
     with_gaps,
 )
+from broker.protocols.pulsar.runs import Frame, RunEncoder, entry_ids_of
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.protocols.pulsar.unsent import Command, Unsent, UnsentTotal
 from broker.service.administration.requests import AuditEntry
 from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.run_delivery import RunDelivery
 from magnetar.dead_letter import ABORTED_REASON
-from magnetar.entry import Formats, WireProtocol, parse_header, parse_prefix
-from magnetar.entry.foreign import foreign_batch_of
+from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -83,7 +83,6 @@ TYPES: Final = {
 Seeks = dict[tuple[str, str, str], int]
 """The ordinal that a reader has sought, by role, topic and subscription, until it reconnects."""
 
-_PULSAR: Final = int(WireProtocol.PULSAR)
 _log = logging.getLogger(__name__)
 
 
@@ -125,10 +124,16 @@ class Consumers:
             consumer.discard()
 
     def resume(self) -> None:
-        """Continue to deliver, because the connection accepts more bytes."""
+        """Continue to deliver, because the connection accepts more bytes.
+
+        The consumers are served in rotation until it is full. The next call continues there.
+        """
         for consumer in [*self._all.values()]:
+            if self.client.is_full:
+                return
             if consumer.session is not None:
-                consumer.session.resume()
+                self._all[consumer.id] = self._all.pop(consumer.id)
+                consumer.session.resume(at_once=True)
 
     def flow(self, request: pb.Flow) -> None:
         """Add permits to a consumer, up to `MAX_PERMITS`."""
@@ -231,7 +236,7 @@ class Consumer:
         """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
         self._parts: BatchParts
-        self._encoder: DeliveryEncoder
+        self._encoder: RunEncoder
         self._unsent = Unsent(self._client.write, consumers.unsent_total)
         self._partition = -1
         self._seek_key = ("", "", "")
@@ -260,6 +265,7 @@ class Consumer:
                 client.backlog_bytes,
                 self._on_event,
             )
+            self.session.deliver_runs_to(self._deliver)
             self._parts = BatchParts(client, self.session, consumers.guesses)
             self._traffic = consumers.login.principal.traffic(opening.topic)
             await consumers.schemas.consumer_opened(opening.topic, opening.schema)
@@ -280,7 +286,7 @@ class Consumer:
         name, subscription = TopicName.parse(text(request.topic)), text(request.subscription)
         _check_supported(request)
         self._partition = name.partition
-        self._encoder = DeliveryEncoder(self.id, self._partition, self._epoch)
+        self._encoder = self._new_encoder()
         self._seek_key = (self._consumers.login.principal.role, name.full, subscription)
         start, time_ms = None, 0
         if request.start_ago_s:
@@ -317,46 +323,38 @@ class Consumer:
 
     # --- delivering
 
-    def _deliver(self, deliveries: list[Delivery]) -> None:
+    def _new_encoder(self) -> RunEncoder:
+        return RunEncoder(self.id, self._partition, self._epoch, self._client.max_message_bytes)
+
+    def _deliver(self, deliveries: Sequence[Delivery | RunDelivery]) -> None:
         session = self.session
         if session is None or self._close_request is not None:
             return
-        at = 0
-        while at < len(deliveries):
-            if (sent := self._deliver_unchanged(session, deliveries, at)) == 0:
-                self._deliver_converted(session, deliveries[at])
-            at += sent or 1
-        self._unsent.send(session.permits)
+        for delivery in deliveries:
+            if isinstance(delivery, RunDelivery):
+                self._deliver_run(session, delivery)
+            else:
+                self._deliver_converted(session, delivery, may_be_chunk=self._is_shared)
+        if self._unsent.messages:
+            self._unsent.send(session.permits)
 
-    def _deliver_unchanged(
-        self, session: ConsumerSession, deliveries: list[Delivery], start: int
-    ) -> int:
-        """Send the whole batches of Pulsar's producers from this index on. Return their number."""
-        is_plain = self._parts.is_empty and not (self._cuts_erased or session.partly_acknowledged)
-        if not is_plain or self._unsent.messages:
-            return 0
-        encode_delivery = self._encoder.encode
-        max_bytes = self._client.max_message_bytes
-        frames = []
-        messages = size_bytes = 0
-        for index in range(start, len(deliveries)):
-            delivery = deliveries[index]
-            if type(delivery) is not WholeDelivery:
-                break
-            protocol, count, batch = foreign_batch_of(delivery.entry) or (0, 0, b"")
-            if protocol != _PULSAR or len(batch) > max_bytes:
-                break
-            frames.append(encode_delivery(delivery.ledger_id, delivery.entry_id, batch))
-            messages += count
-            size_bytes += len(batch)
-        if frames:
-            self._traffic.count_out(messages, size_bytes)
-            self._client.write(b"".join(frames))
-        return len(frames)
+    def _deliver_run(self, session: ConsumerSession, delivery: RunDelivery) -> None:
+        """Send the batches of Pulsar's producers unchanged, if all are and nothing is waiting."""
+        if self._parts.is_empty and not (self._cuts_erased or self._unsent.messages):
+            frames = self._encoder.frames(delivery)
+            if None not in frames:
+                data = self._encoder.join(cast("list[Frame]", frames))
+                self._traffic.count_out(delivery.messages, len(data))
+                self._client.write(data)
+                return
+        for one in delivery.singly():
+            self._deliver_converted(session, one, may_be_chunk=False)
 
-    def _deliver_converted(self, session: ConsumerSession, delivery: Delivery) -> None:
+    def _deliver_converted(
+        self, session: ConsumerSession, delivery: Delivery, *, may_be_chunk: bool
+    ) -> None:
         is_renumbered = self._is_renumbered or (
-            self._cuts_erased and self._erased.renumbers(delivery, session.held)
+            self._cuts_erased and self._erased.renumbers(delivery, session)
         )
         batches = self._batches_of(delivery, is_renumbered)
         if session.partly_acknowledged:
@@ -365,8 +363,8 @@ class Consumer:
             count = parse_header(parse_prefix(delivery.entry)[1]).count
             charged = count - int.from_bytes(delivery.skip, "little").bit_count()
             session.permits -= sum(map(self._permits_for, batches)) - charged
-        elif self._is_shared and type(delivery) is not WholeDelivery:
-            self._chunks.add(delivery, session.held)
+        elif may_be_chunk:
+            self._chunks.add(delivery, session)
         is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
         for outbound in batches:
             entry_id, batch, _, pending = outbound
@@ -466,7 +464,7 @@ class Consumer:
     def _has_log_indexes(self, session: ConsumerSession, position: MessagePosition) -> bool:
         """Return whether the client certainly knows this batch by the indexes of the log."""
         if self._cuts_erased and session.has_erased:
-            return self._erased.has_log_indexes(position, session.held)
+            return self._erased.has_log_indexes(position, session)
         return not self._is_renumbered
 
     def acknowledge(
@@ -482,12 +480,7 @@ class Consumer:
             respond(error or refusal)
             self._finish_if_done()
 
-        positions = [  # the client acknowledges a renumbered entry with its last message
-            one
-            for one in _positions(request.message_ids)
-            if not one.batch_mask or self._has_log_indexes(session, one)
-        ]
-        positions, refusal = self._narrowed(positions)
+        positions, refusal = self._acknowledged(session, request)
         if request.HasField("validation_error"):
             _log.warning(
                 "%s: consumer %r of %r has discarded %s, which it cannot read (Pulsar's error %d)",
@@ -498,10 +491,25 @@ class Consumer:
                 request.validation_error,
             )
         self._pending_acknowledgements += 1
+        is_awaited = request.HasField("request_id") or self._close_request is not None
         if request.type == CUMULATIVE:
-            session.acknowledge((), positions[-1] if positions else None, done)
+            last = positions[-1] if positions else None
+            session.acknowledge((), last, done, is_awaited=is_awaited)
         else:
-            session.acknowledge(positions, None, done)
+            session.acknowledge(positions, None, done, is_awaited=is_awaited)
+
+    def _acknowledged(
+        self, session: ConsumerSession, request: pb.Ack
+    ) -> tuple[Sequence[MessagePosition], InvalidArgument | None]:
+        """Return the positions that a command names, as `_narrowed` does."""
+        if self._parts.allows_all(()) and (entry_ids := entry_ids_of(request)) is not None:
+            return entry_ids, None
+        positions = [  # the client acknowledges a renumbered entry with its last message
+            one
+            for one in _positions(request.message_ids)
+            if not one.batch_mask or self._has_log_indexes(session, one)
+        ]
+        return self._narrowed(positions)
 
     def _narrowed(
         self, positions: list[MessagePosition]
@@ -567,7 +575,7 @@ class Consumer:
             )
         except (TransactionAborted, TransactionConflict):
             if last is not None:  # unlike the SDK, the client does not return them
-                session.negative(session.held_through(last), 0, ABORTED_REASON, counted=False)
+                session.negative(session.in_flight_through(last), 0, ABORTED_REASON, counted=False)
             raise
 
     def redeliver(self, session: ConsumerSession, request: pb.Redeliver) -> None:
@@ -581,7 +589,7 @@ class Consumer:
             return
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch
-            self._encoder = DeliveryEncoder(self.id, self._partition, self._epoch)
+            self._encoder = self._new_encoder()
         unsent = self._unsent.clear()  # they are redelivered too
         if not session.redeliver_all(counted=self._is_shared):
             self._finish()
@@ -653,6 +661,8 @@ class Consumer:
     def close(self, request_id: int) -> None:
         """Close at the client's request, once its acknowledgements are durable."""
         self._close_request = request_id
+        if self._pending_acknowledgements and self.session is not None:
+            self.session.write_acknowledgements()
         self._finish_if_done()
 
     def _finish_if_done(self) -> None:

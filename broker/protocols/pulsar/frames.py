@@ -98,24 +98,3 @@ class ReceiptEncoder:
         self._message_id.entry_id = entry_id
         command = self._command.SerializeToString()
         return _SIZES.pack(4 + len(command), len(command)) + command
-
-
-class DeliveryEncoder:
-    """Encodes a consumer's `deliver` for whole entries that were not delivered before."""
-
-    def __init__(self, consumer_id: int, partition: int, consumer_epoch: int | None) -> None:
-        self._command = Command(type=_FIELDS["deliver"])
-        deliver = self._command.deliver
-        deliver.consumer_id = consumer_id
-        deliver.redelivery_count = 0
-        if consumer_epoch is not None:
-            deliver.consumer_epoch = consumer_epoch
-        self._message_id = deliver.message_id
-        self._message_id.partition = partition
-
-    def encode(self, ledger_id: int, entry_id: int, batch: bytes) -> bytes:
-        self._message_id.ledger_id = ledger_id
-        self._message_id.entry_id = entry_id
-        command = self._command.SerializeToString()
-        size_bytes = len(command)
-        return b"".join((_SIZES.pack(4 + size_bytes + len(batch), size_bytes), command, batch))

@@ -2,31 +2,31 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from typing import Final
 
-from broker.api.requests import Delivery, MessagePosition
+from broker.api.requests import Delivery, EntryKey, MessagePosition
+from broker.topic.dispatch.consumer_session import ConsumerSession
 from magnetar.entry import parse_prefix
 from magnetar.entry.chunks import chunk_of
 
 MAX_STALE: Final = 64
 
-Key = tuple[int, int]
-
 
 class SentChunks:
-    """The chunks that one consumer got. `held` names the entries that it has not acknowledged."""
+    """The chunks that one consumer got."""
 
     def __init__(self) -> None:
-        self._messages: dict[Key, tuple[bytes, int]] = {}
+        self._messages: dict[EntryKey, tuple[bytes, int]] = {}
         """Each chunk's message and redelivery count, so that none is redelivered twice."""
 
-    def add(self, delivery: Delivery, held: Collection[Key]) -> None:
+    def add(self, delivery: Delivery, session: ConsumerSession) -> None:
         """Remember a delivery if it is a chunk."""
         if (chunk := chunk_of(parse_prefix(delivery.entry)[1])) is None:
             return
-        if len(self._messages) > 2 * len(held) + MAX_STALE:
-            self._messages = {key: one for key, one in self._messages.items() if key in held}
+        if len(self._messages) > 2 * session.unacknowledged + MAX_STALE:
+            self._messages = {
+                key: one for key, one in self._messages.items() if session.has_entry(key)
+            }
         key = delivery.ledger_id, delivery.entry_id
         self._messages[key] = chunk.message_id, delivery.redelivery_count
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from functools import partial
 
 from broker.api.connection import TenantUse
@@ -23,6 +23,7 @@ from broker.protocols.rpc.stream_writer import Context, StreamWriter
 from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
 from broker.service.broker import Broker
 from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.run_delivery import RunDelivery
 from broker.topic.memory.share import Account
 from magnetar import request_id
 from magnetar.errors import InvalidFrame, LedgerClosed, MagnetarError, TopicMoved
@@ -78,6 +79,7 @@ class ConsumerStream:
                 self._backlog_bytes,
                 self._event,
             )
+            session.deliver_runs_to(self._deliver)
             self._traffic = self._principal.traffic(session.topic)
             tenant = TopicName.parse(session.topic).tenant
             self._account = Account(self._broker.memory.deliveries, tenant)
@@ -185,7 +187,7 @@ class ConsumerStream:
             return self._max_backlog_bytes
         return self._writer.pending_bytes
 
-    def _deliver(self, deliveries: list[Delivery]) -> None:
+    def _deliver(self, deliveries: Sequence[Delivery | RunDelivery]) -> None:
         frame = deliveries_frame(deliveries)
         if self._session is not None:
             delivered = self._session.delivered_messages

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
+from itertools import chain
 from typing import cast
 
 from google.protobuf.message import DecodeError
@@ -31,12 +33,17 @@ from broker.api.requests import (
 )
 from broker.api.single_ids import stored_place
 from broker.selector import parse_filter
+from broker.topic.dispatch.run_delivery import Entries, RunDelivery
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
+from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
-from magnetar.wire.frames import Delivered, encode_deliveries
+from magnetar.wire.frames import Delivered, delivery_parts
 from magnetar.wire.schemas import schema_of
 from metadata.layouts import Layout
+
+PARTS_BYTES = 130
+"""The memory that the encoding of a delivery uses besides its entry."""
 
 MAX_INDEX_BITMAP_BYTES = 1 << 17
 
@@ -218,9 +225,24 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
     return reply.SerializeToString()
 
 
-def deliveries_frame(deliveries: Sequence[Delivery]) -> bytes:
-    """Encode deliveries as a ConsumeReply."""
-    return encode_deliveries(cast(Sequence[Delivered], deliveries))
+def deliveries_frame(deliveries: Sequence[Delivery | RunDelivery]) -> bytes:
+    """Encode deliveries as a ConsumeReply. A run is encoded once for all subscriptions."""
+    parts: list[Buffer] = []
+    for one in deliveries:
+        if isinstance(one, RunDelivery):
+            encoded = one.encoded((delivery_parts, one.epoch), partial(_run_parts, one.epoch))
+            parts += chain.from_iterable(encoded)
+        else:
+            parts += delivery_parts(cast("Delivered", one))
+    return b"".join(parts)
+
+
+def _run_parts(epoch: int, entries: Entries) -> tuple[list[tuple[bytes, Buffer, bytes]], int]:
+    parts = [
+        delivery_parts(Delivered(one.ledger_id, one.entry_id, one.body, b"", 0, epoch))
+        for one in entries
+    ]
+    return parts, len(parts) * PARTS_BYTES
 
 
 def done_frame(request_id: int, error: MagnetarError | None, epoch: int = 0) -> bytes:

@@ -116,7 +116,7 @@ def _of_loaded(topic: Topic) -> Iterator[SubscriptionBacklog]:
                 subscription=group_of(subscription.name),
                 member=member_of(subscription.name),
                 backlog_messages=messages,
-                unacknowledged_messages=subscription.dispatcher.in_flight.messages,
+                unacknowledged_messages=subscription.messages_in_flight,
                 consumers=len(subscription.consumers),
                 loaded=True,
             )

@@ -296,10 +296,8 @@ def _has_too_many_names(topic: Topic) -> bool:
 
 
 def _may_lose_messages(topic: Topic, now_ms: int) -> bool:
-    readers = (one.dispatcher.reader for one in topic.state.subscriptions.values())
     return bool(topic.publishing.duplicates) or any(
         is_suspicious(tag, now_ms)
-        for one in readers
-        if one.skipped.messages
-        for tag in one.skipped.stats(one.wanted_tags)
+        for subscription in topic.state.subscriptions.values()
+        for tag in subscription.skipped_tags()
     )

@@ -11,14 +11,14 @@ from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.features.queues.feature import Queues
 from broker.service.administration.merging import group_of_members
 from broker.service.administration.producer_names import count_idle_names
-from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.dispatch.subscription_stats import Block, abbreviate_names
 from broker.topic.retention import space_report
 from broker.topic.retention.backlog_summary import SHOWN_HOLDS
 from broker.topic.retention.holds import SUBSCRIPTION
 from broker.topic.retention.offload_report import kept_on_bookies, offload_stats
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.subscription import Subscription
-from broker.topic.subscriptions.subscription_report import abbreviate_names, snapshot_of
+from broker.topic.subscriptions.subscription_report import snapshot_of
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import (
     Blocked,
@@ -243,7 +243,7 @@ def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
         limits = " and ".join(map(str, throttle.limits))
         yield Blocked("publish_rate", f"publishing is limited to {limits}; slowed down: {names}")
     for reader in topic.subscriptions():
-        if not reader.name and (limit := reader.dispatcher.throttled_by):
+        if not reader.name and (limit := reader.throttled_by):
             yield Blocked(
                 "dispatch_rate",
                 f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}",
@@ -283,7 +283,7 @@ def stats_of(
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
-    reader = subscription.dispatcher.reader
+    counts = subscription.dispatch_counts()
     dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
@@ -297,7 +297,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         backlog_messages=now.backlog,
         unacknowledged_messages=now.unacknowledged,
         redelivering_messages=now.waiting,
-        outgoing=subscription.dispatcher.traffic.read(now_s),
+        outgoing=subscription.traffic.read(now_s),
         consumers=tuple(
             ConsumerStats(
                 name=one.name,
@@ -328,9 +328,9 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         scheduled_messages=topic.scheduled_for(subscription),
         backlog_bytes=topic.log.index.bytes_from(subscription.cursor.floor) if now.backlog else 0,
         last_acknowledged_ms=subscription.acknowledging.last_acknowledged_ms,
-        last_delivered_ms=subscription.dispatcher.sender.last_delivered_ms,
-        filtered_messages=reader.skipped.messages,
-        skipped_tags=reader.skipped.stats(reader.wanted_tags),
+        last_delivered_ms=counts.last_delivered_ms,
+        filtered_messages=counts.filtered,
+        skipped_tags=subscription.skipped_tags(),
         aborted_messages=sum(
             end - first - subscription.cursor.mask(first, end - first).bit_count()
             for first, end in topic.log.transactions.aborted.between(

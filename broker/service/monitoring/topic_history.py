@@ -288,7 +288,7 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
     if topic.meters.topic:  # these also count a reader that came and went between two samples
         counters = [topic.meters.outgoing]
     else:
-        counters = [subscription.dispatcher.traffic for subscription in topic.subscriptions()]
+        counters = [subscription.traffic for subscription in topic.subscriptions()]
         counters += [topic.fetcher.traffic] if topic.fetcher else []
     yield _Reading(
         key=WHOLE_TOPIC,
@@ -300,15 +300,14 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
     for subscription in topic.state.subscriptions.values():
         if subscription.member or not subscription.durable:
             continue
-        dispatcher = subscription.dispatcher
         backlog = subscription.backlog_messages
         if queue is not None and queue.subscription is subscription:
-            backlog = queue.length.messages + dispatcher.in_flight.messages
+            backlog = queue.length.messages + subscription.messages_in_flight
         yield _Reading(
             key=SeriesKey(SUBSCRIPTION.code, subscription.name),
-            counts={dispatcher.traffic: dispatcher.traffic.messages},
+            counts={subscription.traffic: subscription.traffic.messages},
             backlog=backlog,
-            held=dispatcher.in_flight.messages,
+            held=subscription.messages_in_flight,
             subscribed_ms=subscription.created_ms,
         )
     if (groups := topic.features.get(Groups)) is not None:

@@ -100,13 +100,13 @@ def _consumers_of(topic: Topic) -> int:
 def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:
     if (feature := topic.features.get(Queues)) is None or (queue := feature.own) is None:
         return None
-    dispatcher = queue.subscription.dispatcher
+    subscription = queue.subscription
     return QueueUsage(
         ready=queue.length.messages,
-        unacknowledged=dispatcher.in_flight.messages,
+        unacknowledged=subscription.messages_in_flight,
         consumers=queue.consumers,
         incoming=topic.publishing.traffic.read(now_s),
-        outgoing=dispatcher.traffic.read(now_s),
+        outgoing=subscription.traffic.read(now_s),
         attached=tuple(
             _consumer(one, is_active=not (number and queue.rules.single_active_consumer))
             for number, one in enumerate(queue.attached)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.consumer import Consumer
 from broker.topic.log.chunk_positions import chunk_in
 from broker.topic.log.stored_entry import StoredEntry
 
@@ -19,14 +19,14 @@ class ChunkRouter:
     __slots__ = ("_consumers",)
 
     def __init__(self) -> None:
-        self._consumers: dict[bytes, ConsumerSession] = {}
+        self._consumers: dict[bytes, Consumer] = {}
 
     def consumer_for(
         self,
         entry: StoredEntry,
-        picked: ConsumerSession,
-        is_writable: Callable[[ConsumerSession], bool],
-    ) -> ConsumerSession | None:
+        picked: Consumer,
+        is_writable: Callable[[Consumer], bool],
+    ) -> Consumer | None:
         """Return the consumer to send the entry to now, or None if it has to wait.
 
         A later chunk needs no permit, because the consumer could not use the earlier ones.

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from broker.api.requests import (
     CredentialsEnded,
-    Delivery,
+    EntryKey,
     InitialPosition,
     MessagePosition,
-    Notification,
     OnDeliveries,
     OnEnded,
     OnEvent,
@@ -19,10 +18,12 @@ from broker.api.requests import (
     masks_by_entry,
 )
 from broker.topic.dispatch.consumed_log import ConsumedLog
+from broker.topic.dispatch.consumer import Consumer
+from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
-from broker.topic.state.cursor import Cursor, full_mask
-from broker.topic.state.redelivery import RedeliveryCounts
+from broker.topic.state.cursor import full_mask
+from broker.topic.state.progress import Progress
 from ledger.position import Position
 from magnetar.errors import (
     AlreadyClosed,
@@ -34,13 +35,10 @@ from magnetar.errors import (
 from magnetar.unread import NO_UNREAD
 from serverlib.runtime.cycles import free_when_unused
 
-if TYPE_CHECKING:
-    from broker.topic.dispatch.dispatcher import Dispatcher
-
 SPARE_BEGUN = 64
 """Number of stale items allowed in `ConsumerSession.begun`.
 
-`begun` is pruned when its size exceeds twice the number of entries in flight plus this number.
+`begun` is pruned when its size exceeds twice the number of messages in flight plus this number.
 """
 
 
@@ -48,10 +46,9 @@ class ConsumerHost(Protocol):
     """The members of `Subscription` that `ConsumerSession` uses."""
 
     name: str
-    dispatcher: Dispatcher
+    dispatcher: Dispatcher[ConsumerSession]
     consumed_log: ConsumedLog
-    cursor: Cursor
-    counts: RedeliveryCounts
+    progress: Progress
 
     @property
     def topic_name(self) -> str: ...
@@ -73,7 +70,11 @@ class ConsumerHost(Protocol):
         individual: Sequence[MessagePosition],
         cumulative: MessagePosition | None,
         on_done: OnDone,
+        *,
+        is_awaited: bool = True,
     ) -> None: ...
+
+    def write_acknowledgements(self) -> None: ...
 
     def negative(
         self,
@@ -106,54 +107,18 @@ class ConsumerHost(Protocol):
         """Handle a consumer's broken connection."""
 
 
-class ConsumerSession:
-    """The broker's side of a connected consumer.
-
-    The session receives the client's permits, acknowledgements and seeks, and sends messages to the
-    client. `backlog_bytes` returns the number of bytes that the stream has not sent yet. When that
-    number reaches the setting `consumer_backlog_bytes`, dispatch to this consumer pauses until
-    `resume()` is called.
-    """
+class ConsumerSession(Consumer):
+    """A consumer as its handler sees it. It passes the client's requests to the subscription."""
 
     __slots__ = (
-        "__weakref__",
-        "_deliver",
+        "_dispatcher",
         "_ended",
-        "_frame_bytes",
-        "_on_event",
-        "_outgoing",
-        "_outgoing_bytes",
         "_subscription",
-        "allows_out_of_order",
-        "backlog_bytes",
-        "begun",
-        "client",
-        "closed",
-        "consumer_id",
-        "cuts_erased",
-        "delivered_messages",
-        "end_notified",
-        "entry_formats",
-        "exact",
-        "follows_aborts",
-        "hash_ranges",
-        "held",
         "host",
-        "is_pulled",
-        "lost_access",
         "missed_messages",
-        "name",
-        "parked",
-        "permits",
-        "priority_level",
-        "protocol",
-        "reports_begun",
         "return_token",
         "skipped_messages",
-        "takes_shares",
-        "unacknowledged",
         "unread",
-        "whole_entries",
         "whole_topic",
     )
 
@@ -169,62 +134,24 @@ class ConsumerSession:
         on_event: OnEvent,
         frame_bytes: int,
     ) -> None:
+        super().__init__(
+            request=request,
+            consumer_id=consumer_id,
+            deliver=deliver,
+            backlog_bytes=backlog_bytes,
+            on_event=on_event,
+            frame_bytes=frame_bytes,
+        )
         self._subscription = subscription
-        self.consumer_id = consumer_id
-        self.name = request.consumer_name or f"consumer-{consumer_id}"
+        self._dispatcher = subscription.dispatcher
+        self._ended = ended
         self.host = request.host
         self.whole_topic = request.whole_topic
-        self.entry_formats = request.entry_formats
-        self.whole_entries = request.whole_entries
-        self.takes_shares = request.takes_shares
-        self.cuts_erased = request.cuts_erased
-        self.priority_level = request.priority_level
-        self.hash_ranges = request.hash_ranges.ranges if request.hash_ranges else ()
-        self.allows_out_of_order = request.allows_out_of_order
-        self.client = request.client
-        self.protocol = ""
-        self._deliver = deliver
-        self._ended = ended
-        self._on_event = on_event
-        self.backlog_bytes = backlog_bytes
-        self._frame_bytes = frame_bytes
-        self.is_pulled = False
-        """Whether its backlog only says if a pull is full, so that each entry needs a check."""
-        self._outgoing: list[Delivery] = []
-        self._outgoing_bytes = 0
-        self.permits = 0
-        self.exact = False
-        """Whether batches are split so that the consumer never gets more messages than it has
-        permits.
-        """
-        self.delivered_messages = 0
-        self.unacknowledged = 0
-        """Number of messages delivered to this consumer and not yet acknowledged."""
-        self.held: dict[tuple[int, int], None] = {}
-        self.reports_begun = False
-        """Whether the client can report that its application has started to process a message.
-
-        The broker uses these reports to find messages that crash consumers. Such a client can also
-        resume its session after a reconnect, by presenting `return_token`.
-        """
-        self.follows_aborts = request.follows_aborts
         self.return_token = ""
-        self.lost_access = False
-        """Whether the session ended because its credentials or permissions became invalid.
-
-        If so, the redelivery count of its unacknowledged messages is not incremented.
-        """
-        self.begun: dict[tuple[int, int], int] = {}
-        """For each entry, a bitmap of the messages that the application has started to process."""
-        self.parked = False
-        """Whether round-robin dispatch skips this consumer, because it could not take messages."""
+        """With `reports_begun`, what the client presents to resume this session."""
         self.skipped_messages = self.missed_messages = 0
         self.unread = NO_UNREAD
-        """Number of stored messages before the start position, if this consumer created the
-        subscription.
-        """
-        self.end_notified = False
-        self.closed = False
+        """The stored messages before the start, if this consumer created the subscription."""
 
     @property
     def topic(self) -> str:
@@ -252,25 +179,30 @@ class ConsumerSession:
         This is false with key ordering, because a message often cannot be sent until an earlier
         message is acknowledged.
         """
-        return not self._subscription.dispatcher.mode.ordered
+        return not self._dispatcher.mode.ordered
 
     @property
     def abort_epoch(self) -> int:
         """The current `Aborted.epoch`, or 0 if the client does not follow aborts."""
-        return self._subscription.dispatcher.in_flight.abort_epoch if self.follows_aborts else 0
-
-    @property
-    def outgoing_bytes(self) -> int:
-        return self._outgoing_bytes
+        return self._subscription.progress.abort_epoch if self.follows_aborts else 0
 
     @property
     def has_permits(self) -> bool:
         return self.permits > 0
 
     @property
+    def has_capacity(self) -> bool:
+        """Whether dispatch may send it a message now."""
+        return self._dispatcher.capacity_of(self) > 0
+
+    @property
     def has_in_flight(self) -> bool:
         """Whether the consumer has messages that it has neither acknowledged nor returned."""
-        return bool(self.held)
+        return self.unacknowledged > 0
+
+    def has_entry(self, key: EntryKey) -> bool:
+        """Return whether a message of this entry is in flight to the consumer."""
+        return bool(self._dispatcher.mask_in_flight(key, self))
 
     def revoke_permits(self) -> None:
         """Send no more messages until `add_permits` is called."""
@@ -280,24 +212,33 @@ class ConsumerSession:
         """Allow the broker to send this many more messages."""
         if not self.closed:
             self.permits += messages
-            self._subscription.dispatcher.offer(self)
+            self._dispatcher.offer(self)
 
-    def resume(self) -> None:
-        """Resume dispatch after the stream has drained."""
+    def resume(self, *, at_once: bool = False) -> None:
+        """Resume dispatch after the stream has drained, in the next turn or else `at_once`."""
         if not self.closed:
-            self._subscription.dispatcher.offer(self)
+            self._dispatcher.offer(self, at_once=at_once)
 
     def acknowledge(
         self,
         individual: Sequence[MessagePosition],
         cumulative: MessagePosition | None,
         on_done: OnDone,
+        *,
+        is_awaited: bool = True,
     ) -> None:
-        """Acknowledge messages. `on_done` is called once the acknowledgement is durable."""
+        """Acknowledge messages. `on_done` is called once the acknowledgement is durable.
+
+        Unless a client awaits that, the write may wait up to 100 ms for further acknowledgements.
+        """
         if self.closed:
             on_done(AlreadyClosed("the consumer is closed; its messages will be redelivered"))
             return
-        self._subscription.acknowledge(individual, cumulative, on_done)
+        self._subscription.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
+
+    def write_acknowledgements(self) -> None:
+        """Begin to write the acknowledgements that nobody has awaited so far."""
+        self._subscription.write_acknowledgements()
 
     def negative(
         self,
@@ -329,8 +270,8 @@ class ConsumerSession:
         If this consumer crashes, the broker uses the record to work out which message caused the
         crash.
         """
-        if len(self.begun) > 2 * len(self.held) + SPARE_BEGUN:
-            self.begun = {key: mask for key, mask in self.begun.items() if key in self.held}
+        if len(self.begun) > 2 * self.unacknowledged + SPARE_BEGUN:
+            self.begun = {key: mask for key, mask in self.begun.items() if self.has_entry(key)}
         for key, mask in masks_by_entry(positions).items():
             self.begun[key] = self.begun.get(key, 0) | mask
 
@@ -339,48 +280,47 @@ class ConsumerSession:
         self.negative(positions)
 
     def redeliver_all(self, *, counted: bool) -> bool:
-        """Redeliver all that this consumer holds. Return False if the broker has not tracked it."""
-        self.negative([MessagePosition(*key) for key in self.held], counted=counted)
+        """Redeliver all that this consumer has. Return False if the broker has not tracked it."""
+        keys = self._dispatcher.entries_in_flight(self)
+        self.negative([MessagePosition(*key) for key in keys], counted=counted)
         self._subscription.start_again(self)
-        return not self._subscription.dispatcher.has_untracked
+        return not self._dispatcher.has_untracked
 
-    def held_through(self, last: MessagePosition) -> list[MessagePosition]:
+    def in_flight_through(self, last: MessagePosition) -> list[MessagePosition]:
         """Return this consumer's messages that a cumulative acknowledgement would cover."""
-        dispatcher, last_key = self._subscription.dispatcher, (last.ledger_id, last.entry_id)
+        dispatcher = self._dispatcher
         if not dispatcher.mode.cumulative:
             return []
-        found = [MessagePosition(*key) for key in self.held if key < last_key]
-        if last_key in self.held:
+        last_key = last.ledger_id, last.entry_id
+        keys = dispatcher.entries_in_flight(self)
+        found = [MessagePosition(*key) for key in keys if key < last_key]
+        if self.has_entry(last_key) and (span := dispatcher.span_of(last_key)) is not None:
             with suppress(InvalidArgument):
-                sent = dispatcher.in_flight.entries[last_key]
-                count = last.cumulative_mask_of(sent.count).bit_length()
+                count = last.cumulative_mask_of(span[1]).bit_length()
                 found.append(MessagePosition(*last_key, batch_mask=full_mask(count)))
         return found
 
     def are_acknowledged(self, first_ordinal: int, mask: int) -> bool:
         """Return whether the subscription has acknowledged all these messages of an entry."""
-        return not mask & ~self._subscription.cursor.mask(first_ordinal, mask.bit_length())
+        return not mask & ~self._subscription.progress.cursor.mask(first_ordinal, mask.bit_length())
 
     @property
     def partly_acknowledged(self) -> Mapping[int, int]:
         """Bitmaps of the messages that are left in encrypted batches, by offset."""
-        return self._subscription.counts.encrypted.left
+        return self._subscription.progress.counts.encrypted.left
 
-    def is_tracked(self, key: tuple[int, int]) -> bool:
+    def is_tracked(self, key: EntryKey) -> bool:
         """Return whether an entry has messages that wait, or are in flight to any consumer."""
-        return self._subscription.dispatcher.outcomes.span_of(key) is not None
+        return self._dispatcher.span_of(key) is not None
 
-    def is_divided(self, key: tuple[int, int]) -> bool:
-        """Return whether several consumers hold messages of an entry."""
-        sent = self._subscription.dispatcher.in_flight.get(key)
-        if sent is None or len(sent.parts) == 1:
-            return False
-        return len({part.consumer for part in sent.parts}) > 1
+    def is_divided(self, key: EntryKey) -> bool:
+        """Return whether several consumers have messages of an entry."""
+        return len(self._dispatcher.consumers_of(key)) > 1
 
     @property
     def has_divided(self) -> bool:
         """False if `is_divided` is false for every entry."""
-        return self._subscription.dispatcher.in_flight.has_divided
+        return self._dispatcher.has_divided
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""
@@ -438,35 +378,11 @@ class ConsumerSession:
     @property
     def first_unacknowledged(self) -> int:
         """The ordinal of the subscription's first unacknowledged message."""
-        return self._subscription.cursor.floor
+        return self._subscription.progress.cursor.floor
 
     async def unsubscribe(self) -> None:
         """Delete the subscription and its cursor. Raises ConsumerBusy if it has other consumers."""
         await self._subscription.unsubscribe(self)
-
-    def offer(self, deliveries: Sequence[Delivery], size_bytes: int) -> None:
-        """Add deliveries with this total size of entries to the next frame."""
-        self._outgoing += deliveries
-        self._outgoing_bytes += size_bytes
-        if self._outgoing_bytes >= self._frame_bytes:
-            self.flush()
-
-    def free_bytes(self, max_backlog_bytes: int) -> int:
-        """Return the bytes after which the next frame is full, or the stream's backlog is."""
-        free_bytes = min(self._frame_bytes, max_backlog_bytes - self.backlog_bytes())
-        return free_bytes - self._outgoing_bytes
-
-    def flush(self) -> None:
-        """Pass the collected deliveries to the stream."""
-        if self._outgoing:
-            outgoing, self._outgoing, self._outgoing_bytes = self._outgoing, [], 0
-            self._deliver(outgoing)
-
-    def notify(self, event: Notification) -> None:
-        """Send an event to the consumer, after all earlier deliveries."""
-        if not self.closed:
-            self.flush()
-            self._on_event(event)
 
     def close(self, in_progress: Sequence[MessagePosition] = (), *, counted: bool = True) -> None:
         """Close the session at the client's request, and redeliver its unacknowledged messages.
@@ -480,9 +396,7 @@ class ConsumerSession:
             free_when_unused(self)
             self._outgoing.clear()
             if self.reports_begun or not counted:
-                self._subscription.dispatcher.outcomes.take_back_unused(
-                    self, masks_by_entry(in_progress)
-                )
+                self._dispatcher.take_back_unused(self, masks_by_entry(in_progress))
             self._subscription.detach(self)
 
     def connection_lost(self) -> None:

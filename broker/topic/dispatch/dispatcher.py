@@ -1,297 +1,387 @@
 """Sends a subscription's messages to its consumers, and tracks them until they are acknowledged.
 
 Within a priority, redeliveries go first, in log order, then new messages. The `Mode` decides how
-consumers share them.
-Dispatch runs in *turns*: it sends up to `TURN_BYTES`, and then yields to the event loop.
+consumers share them. Dispatch runs in *passes*: it sends up to `PASS_BYTES`, and then yields to the
+event loop.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Protocol
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Generic, TypeVar
 
-from broker.api.requests import ConsumerEvent, HeldUp
+from broker.api.hash_ranges import HashRanges
+from broker.api.requests import ConsumerEvent, EntryKey, MessagePosition
+from broker.selector import AnyFilter, MessageFilter
 from broker.settings import BrokerLimits
-from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.entry_cache import EntryCache
-from broker.topic.dispatch.in_flight import InFlightEntries, InFlightEntry, Key, Part
-from broker.topic.dispatch.key_order import KeyOrder
+from broker.topic.dispatch.expiry import Expiry
+from broker.topic.dispatch.failure import Failure
+from broker.topic.dispatch.host import DispatchHost
+from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.mode import Mode
-from broker.topic.dispatch.ordered_turn import OrderedTurn
-from broker.topic.dispatch.outcomes import Order, OutcomeHandler, OutcomeHost
+from broker.topic.dispatch.ordered_pass import OrderedPass
+from broker.topic.dispatch.outcomes import OutcomeHandler
+from broker.topic.dispatch.outstanding import Outstanding
 from broker.topic.dispatch.partly_sent import PartlySentEntries
 from broker.topic.dispatch.picker import picker_for
-from broker.topic.dispatch.plain_turn import PlainTurn
-from broker.topic.dispatch.range_slots import RangeSlots
-from broker.topic.dispatch.sender import Sender, SenderHost
+from broker.topic.dispatch.plain_pass import PlainPass
+from broker.topic.dispatch.report import capacity_reasons, counts_of, waiting_keys
+from broker.topic.dispatch.sender import Sender
+from broker.topic.dispatch.subscription_stats import Block, Blocked, DispatchCounts, WaitingKeys
 from broker.topic.dispatch.throttle import DispatchThrottle
-from broker.topic.dispatch.waiting import Waiting
+from broker.topic.dispatch.waiting import Wait
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
-from broker.topic.log.epoch_gate import EpochGate
-from broker.topic.log.filtered_log import FilteredLog, FilterHost
+from broker.topic.log.filtered_log import FilteredLog
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.priority_reader import PriorityReader
+from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.rate import Limit
 from broker.topic.rates.rate_queue import RateQueue
-from broker.topic.traffic import TrafficCounter
+from broker.topic.state.redelivery import History
+from broker.topic.state.transaction_records import PendingEntry
 from ledger.position import Position
+from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock
+from serverlib.runtime.cycles import free_when_unused
 
-TURN_BYTES = 1 << 20
-
-
-class DispatchHost(SenderHost, OutcomeHost, FilterHost, Protocol):
-    """The members of `Subscription` that `Dispatcher` and its helper classes use."""
-
-    def may_dispatch(self) -> bool: ...
-
-    def turn_ended(self) -> None:
-        """Handle the end of a dispatch turn, after which no more messages can be sent for now."""
+C = TypeVar("C", bound=Consumer)
 
 
-class Dispatcher:
-    """Delivers one subscription's messages to its consumers.
+class Dispatcher(Generic[C]):
+    """Delivers one subscription's messages to its consumers. It is the only way to its parts.
 
-    Pass `tracked=False` for a reader. A reader never acknowledges, so its messages are not tracked
-    after delivery.
+    A reader, whose host has no name, never acknowledges, so its messages are not tracked.
     """
 
     def __init__(
         self,
+        *,
         host: DispatchHost,
         log: TopicLog,
-        limits: BrokerLimits,
-        clock: Clock,
+        reader: LogReader,
+        expiry: Expiry,
         mode: Mode,
         shared_rates: tuple[RateQueue, ...],
-        *,
-        tracked: bool,
+        limits: BrokerLimits,
+        clock: Clock,
     ) -> None:
         self._host = host
         self._log = log
         self._limits = limits
         self._clock = clock
-        self.consumers: list[ConsumerSession] = []
-        self._log_reader = reader = LogReader(
-            log, limits, clock, self.schedule, lambda: host.cursor.floor, self._notify_held_up
+        self._log_reader = reader
+        self._reader = FilteredLog(reader, host, self.schedule)
+        self._outstanding = Outstanding(
+            mode, on_capacity=self._on_capacity, on_released=self._on_released
         )
-        self.reader = FilteredLog(reader, host, self.schedule)
-        self.epoch_gate = EpochGate(log, reader)
-        self.in_flight = InFlightEntries(self._on_capacity)
-        self.waiting = Waiting()
+        self._in_flight = self._outstanding.in_flight
+        self._waiting = self._outstanding.waiting
         self._cache = EntryCache(
-            log, limits, clock, self.waiting, self._on_entries_read, self._on_entry_trimmed
+            log, limits, clock, self._waiting, self._on_entries_read, self._on_entry_trimmed
         )
-        self.traffic = TrafficCounter(clock.monotonic_s())
-        self.outcomes = OutcomeHandler(
-            host, self.in_flight, self.waiting, self._cache, clock, self.schedule
-        )
-        self.throttle = DispatchThrottle(shared_rates, host.policies, clock, self._run_turn)
-        self.sender = Sender(
+        self._outcomes = OutcomeHandler(host, self._outstanding, self._cache, clock, self.schedule)
+        self._throttle = DispatchThrottle(shared_rates, host.policies, clock, self.dispatch)
+        self._sender = Sender(
             host=host,
-            reader=self.reader,
-            in_flight=self.in_flight,
-            waiting=self.waiting,
+            reader=self._reader,
+            outstanding=self._outstanding,
+            outcomes=self._outcomes,
             cache=self._cache,
+            expiry=expiry,
+            throttle=self._throttle,
             limits=limits,
-            traffic=self.traffic,
-            throttle=self.throttle,
             clock=clock,
-            tracked=tracked,
+            tracked=bool(host.name),
         )
-        self._partly_sent = PartlySentEntries(self.sender, host, clock, self.schedule)
-        self.paused = True
+        self._partly_sent = PartlySentEntries(self._sender, clock, self.schedule)
+        self.consumers: list[C] = []
+        self.traffic = self._sender.traffic
+        self.is_paused = True
+        self.is_closed = False
         self.restarts = 0
         """Number of calls to `restart`."""
-        self.progress = Waiters()
-        """Woken by each turn, by durable acknowledgements, by a leaving consumer and by `close`."""
-        self.is_closed = False
-        self._scheduled = False
+        self.activity = Waiters()
+        """Woken by each pass, by durable acknowledgements, by a leaving consumer and by `close`."""
+        self._is_scheduled = False
+        self._is_running = False
+        self._is_watched = True
+        """Whether more capacity needs a pass even if everything is delivered."""
         self._timer: asyncio.TimerHandle | None = None
-        self.mode = mode
-        self._configure(mode)
+        self.change_mode(mode)
 
-    def _configure(self, mode: Mode) -> None:
-        self.mode = self.sender.mode = mode
-        self.sender.picker = picker_for(
-            mode, self._limits.failover_drain_s, self.outcomes.take_back_late, self.schedule
+    # --- position and mode
+
+    def change_mode(self, mode: Mode) -> None:
+        """Switch to another mode. No consumer may be attached. Call `restart` afterwards."""
+        self.mode = mode
+        self._outstanding.change_mode(mode, self._log.priorities.at)
+        self._sender.picker = self._picker = picker_for(
+            mode, self._limits.failover_drain_s, self._outcomes.take_back_late, self.schedule
         )
-        self.order: Order | None = None
-        if mode.ordered:
-            self.order = KeyOrder(
-                sticky=mode.sticky,
-                hold=mode.hold,
-                fifo=mode.fifo,
-                ranges=RangeSlots(lambda consumer: consumer.hash_ranges) if mode.ranged else None,
-                allows_out_of_order=lambda consumer: consumer.allows_out_of_order,
-            )
-        self.outcomes.order = self.order
-        self.reader.close()
+        self._reader.close()
         priorities = None
         if mode.prioritized:
             parts = self._log_reader, self._log, self._limits, self._clock
             priorities = PriorityReader(*parts, self.schedule)
-        self.waiting.priorities_at = self._log.priorities.at if mode.prioritized else None
-        self.reader.source = priorities or self._log_reader
-        self._plain = PlainTurn(self.sender, self.outcomes, priorities)
-        self._ordered = (
-            None
-            if self.order is None
-            else OrderedTurn(self.sender, self.outcomes, self.order, self._wake_in)
-        )
-
-    def change_mode(self, mode: Mode) -> None:
-        """Switch to another mode. No consumer may be attached. Call `restart` afterwards."""
-        self.outcomes.clear()
-        self._configure(mode)
+        self._reader.source = priorities or self._log_reader
+        self._pass: PlainPass | OrderedPass
+        if (order := self._outstanding.order) is None:
+            self._pass = PlainPass(self._sender, priorities)
+        else:
+            self._pass = OrderedPass(self._sender, order, self._clock, self._wake_in)
 
     def read_from(self, log: ReadableLog) -> None:
         """Switch to or from compacted reads. Call `restart` afterwards."""
         self._log_reader.log = self._cache.log = log
 
+    @property
+    def filter(self) -> MessageFilter | AnyFilter | HashRanges | None:
+        """Dispatch acknowledges the new messages that this filter rejects."""
+        return self._reader.filter
+
+    @filter.setter
+    def filter(self, wanted: MessageFilter | AnyFilter | HashRanges | None) -> None:
+        self._reader.filter = wanted
+
+    def follow_policies(self) -> None:
+        """Apply the subscription's new rates and limits."""
+        self._throttle.follow(self._host.policies)
+        self.offer_all()
+
+    def restart(self, after: Position) -> None:
+        """Forget all outstanding messages, and continue after this position."""
+        self._clear()
+        self.restarts += 1
+        self._reader.seek(after)
+        for consumer in self.consumers:
+            self._picker.offer(consumer)
+
+    def pause(self) -> None:
+        self.is_paused = True
+
+    def pause_for_seek(self) -> None:
+        """Pause, and forget what even `restart` keeps: dead letters and what clients may have."""
+        self.pause()
+        self._outcomes.forget_dead_lettering()
+        self._sender.expiry.reset()
+        self._outstanding.assume_sent_below(0)
+
+    def resume(self) -> None:
+        """End a pause, unless there is no consumer."""
+        self.is_paused = not self.consumers
+        self.schedule()
+
+    def close(self) -> None:
+        self.is_paused = True
+        self.is_closed = True
+        self.activity.wake()
+        self._throttle.close()
+        self._reader.close()
+        self._outcomes.close()
+        self._clear()
+        self._picker.close()
+        free_when_unused(self, self._sender)
+
+    def _clear(self) -> None:
+        self._is_watched = True
+        self._outstanding.clear()
+        self._outcomes.stop_timer()
+        self._cache.close()
+        self._partly_sent.clear()
+        if isinstance(self._pass, OrderedPass):
+            self._pass.clear()
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
     async def skip_erased(self) -> None:
         """Keep the messages that compaction has erased from being sent out of a cache or queue."""
-        self.reader.source.read_again()
+        self._reader.source.read_again()
         self._cache.close()
         self._partly_sent.stop_reading()
         self._on_entries_read()  # a cancelled read must start again
-        entries = [piece.entry for queue in self.sender.queues() for piece in queue]
-        entries += filter(None, [self.reader.filtered])
+        entries = [piece.entry for queue in self._outstanding.queues for piece in queue]
+        entries += filter(None, [self._reader.filtered])
         for entry in dict.fromkeys(entries):
             (current,) = await self._log.compacted_blocks.without_erased([entry])
             if current.removed and not self.is_closed:
-                self.sender.skip_removed(current)
+                self._sender.skip_removed(current)
 
-    # --- status
+    # --- passes
 
-    @property
-    def has_untracked(self) -> bool:
-        """Whether the dispatcher has stopped tracking some unacknowledged messages to save memory.
+    def schedule(self) -> None:
+        """Schedule a pass for the next turn, unless one is already scheduled."""
+        if not self._is_scheduled and self.consumers and not self.is_paused:
+            self._is_scheduled = True
+            asyncio.get_running_loop().call_soon(self._run_scheduled)
 
-        These messages are not lost. If their consumer leaves, dispatch restarts from the
-        subscription's first unacknowledged message.
-        """
-        return self.sender.has_untracked
+    def offer(self, consumer: C, *, at_once: bool = False) -> None:
+        """Continue to deliver, if necessary, because this consumer may be able to take more."""
+        self._picker.offer(consumer)
+        if self._can_proceed():
+            (self.dispatch if at_once else self.schedule)()
 
-    @property
-    def waiting_entries(self) -> int:
-        """Number of entries that wait for their first delivery or for redelivery."""
-        return len(self.waiting)
+    def offer_all(self) -> None:
+        """Schedule a pass for all consumers. Call this after a delivery limit has changed."""
+        for consumer in self.consumers:
+            self._picker.offer(consumer)
+        self.schedule()
 
-    @property
-    def problem(self) -> str | None:
-        """The error that currently makes reads of the log fail, or None."""
-        return self.reader.problem or self._cache.problem or self._partly_sent.problem
+    def capacity_freed(self) -> None:
+        """Continue to deliver, if necessary, because messages were acknowledged."""
+        if self._can_proceed():
+            self.schedule()
+        else:
+            self.activity.wake()
 
-    @property
-    def is_reading(self) -> bool:
-        """Whether the next delivery may be waiting for a read of the log."""
-        return (
-            self.reader.source.is_reading or self._cache.is_reading or self._partly_sent.is_reading
-        )
+    def _can_proceed(self) -> bool:
+        return self._is_watched or self._outstanding.has_unsent or not self._reader.at_end
 
-    @property
-    def switching(self) -> bool:
-        """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
-        return self.sender.picker.switching
+    def _run_scheduled(self) -> None:
+        self._is_scheduled = False
+        self.dispatch()
 
-    @property
-    def throttled_by(self) -> Limit | None:
-        """The rate limit that currently delays delivery, or None."""
-        limit = self.throttle.held_by
-        return limit if limit and self.consumers and not self.delivered_everything else None
+    def dispatch(self) -> None:
+        """Run a pass now. The caller must not be in the middle of changing the subscription."""
+        if self._is_running:
+            self.schedule()
+            return
+        self.activity.wake()  # the waiting tasks run after this pass
+        self._is_watched = True
+        if self.is_paused:
+            return
+        if not self._host.may_dispatch() or (self._throttle.queues and not self._throttle.admits()):
+            self._host.pass_ended()
+            return
+        sender = self._sender
+        self._is_running = True
+        try:
+            if self._waiting.entries:
+                self._outcomes.release_due()
+            sender.begin_pass()
+            if self._partly_sent.is_evicted:
+                self._partly_sent.read_again()
+            else:
+                self._pass.run()
+            sender.end_pass()
+        finally:
+            self._is_running = False
+        self._partly_sent.pass_ended()
+        if sender.budget <= 0:
+            self.schedule()
+        else:
+            self._is_watched = self._host.pass_ended() or self._picker.switching
 
-    def is_active(self, consumer: ConsumerSession) -> bool:
-        """Return whether the consumer is active rather than on standby."""
-        return self.sender.picker.is_active(consumer)
+    def _wake_in(self, seconds: float) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._on_timer)
 
-    @property
-    def delivered_everything(self) -> bool:
-        """Whether no stored message awaits delivery or redelivery."""
-        return (
-            not self.waiting
-            and not self.sender.redeliveries
-            and not self.sender.unsent
-            and self.reader.at_end
-            and not self.sender.unrouted
-        )
+    def _on_timer(self) -> None:
+        self._timer = None
+        self.schedule()
+
+    def _on_capacity(self, consumer: Consumer) -> None:
+        self._picker.offer(consumer)
+
+    def _on_released(self, key: EntryKey) -> None:
+        self._cache.drop(key)
+
+    def _on_entries_read(self) -> None:
+        self._outcomes.forward_exhausted()
+        self.schedule()
+
+    def _on_entry_trimmed(self, key: EntryKey) -> None:
+        span = self._outstanding.span_of(key)
+        self._outstanding.withdraw(key, -1)
+        if span is not None and isinstance(self._cache.log, CompactedLog):
+            self._host.acknowledge_removed(span[0], sum(span))
 
     # --- consumers
 
-    def join(self, consumer: ConsumerSession) -> None:
-        self.consumers.append(consumer)
-        self.sender.picker.join(consumer)
-        if self.order is not None:
-            self.order.join(consumer)
-        self.paused = False
+    def join(self, consumer: C) -> None:
+        self._add(consumer)
+        self._picker.join(consumer)
 
-    def leave(self, consumer: ConsumerSession, *, lost: bool = False) -> None:
+    def _add(self, consumer: C) -> None:
+        self.consumers.append(consumer)
+        self._sender.count_consumer(consumer, 1)
+        self._outstanding.join(consumer)
+        self._is_watched = True
+        self.is_paused = False
+
+    def leave(self, consumer: C, *, lost: bool = False) -> None:
         """Remove a consumer, and redeliver its messages.
 
         If `lost` is true, only the messages that were suspected of a crash before count as failed.
         """
+        if self.is_closed:
+            self.consumers.remove(consumer)
+            return
         self.suspend(consumer)
-        outcomes = self.outcomes
-        self.remove_absent(consumer, outcomes.take_back_lost if lost else outcomes.take_all_back)
+        self.remove_absent(consumer, lost=lost)
 
-    def suspend(self, consumer: ConsumerSession) -> None:
+    def suspend(self, consumer: C) -> None:
         """Stop delivering to a disconnected consumer.
 
-        The consumer's unacknowledged messages stay assigned to it until `remove_absent` or
-        `reconnect` is called.
+        Its messages stay in flight until `remove_absent` or `reconnect` is called.
         """
         self.consumers.remove(consumer)
+        self._sender.count_consumer(consumer, -1)
         consumer.permits = 0
-        self.progress.wake()
-        if self.order is not None:
-            self.order.leave(consumer)
+        self.activity.wake()
+        self._outstanding.leave(consumer)
         if not self.mode.waits_for_absent:
-            self.sender.leave(consumer)
+            self._forget(consumer)
         if not self.consumers:
-            self.paused = True
-            self.epoch_gate.close()
+            self.pause()
         self.schedule()
 
-    def remove_absent(
-        self, consumer: ConsumerSession, take_back: Callable[[ConsumerSession], None]
-    ) -> None:
-        """Remove a disconnected consumer that did not reconnect in time.
-
-        `take_back` is called to queue its unacknowledged messages for redelivery.
-        """
-        take_back(consumer)
-        self.sender.leave(consumer)
+    def remove_absent(self, consumer: C, *, lost: bool = True) -> None:
+        """Remove a suspended consumer, and redeliver its messages as `leave` does."""
+        if lost:
+            self._outcomes.take_back_lost(consumer)
+        else:
+            self._outcomes.take_all_back(consumer)
+        self._forget(consumer)
         self.schedule()
 
-    def reconnect(
-        self, consumer: ConsumerSession, successor: ConsumerSession, in_progress: Mapping[Key, int]
-    ) -> None:
+    def _forget(self, consumer: C) -> None:
+        self._picker.leave(consumer)
+        self._sender.capacity.forget(consumer)
+
+    def reconnect(self, consumer: C, successor: C, in_progress: Mapping[EntryKey, int]) -> None:
         """Replace a suspended consumer with its new session, `successor`.
 
-        The new session keeps the messages in `in_progress`. The consumer's other unacknowledged
-        messages are redelivered.
+        The new session keeps the messages in `in_progress`. The others are redelivered.
         """
-        self.consumers.append(successor)
-        if self.order is not None:
-            self.order.join(successor)
-        self.outcomes.transfer(consumer, successor, in_progress)
-        self.sender.leave(consumer, successor)
-        self.paused = False
+        self._add(successor)
+        self._outcomes.transfer(consumer, successor, in_progress)
+        self._picker.replace(consumer, successor)
+        self._sender.capacity.forget(consumer)
         self.schedule()
 
-    def offer(self, consumer: ConsumerSession) -> None:
-        """Schedule dispatch, because this consumer may be able to take more messages."""
-        self.sender.picker.offer(consumer)
-        self.schedule()
+    def is_active(self, consumer: C) -> bool:
+        """Return whether the consumer is active rather than on standby."""
+        return self._picker.is_active(consumer)
 
-    def offer_all(self) -> None:
-        """Schedule dispatch to all consumers. Call this after a delivery limit has changed."""
-        for consumer in self.consumers:
-            self.sender.picker.offer(consumer)
-        self.schedule()
+    def capacity_of(self, consumer: C) -> int:
+        """Return how many messages the consumer may get now."""
+        return self._sender.capacity.of(consumer)
+
+    def serve_last(self, consumer: C) -> None:
+        """Move a consumer to the end of the round-robin order."""
+        self._picker.served(consumer)
+
+    def owner_of_hashes(self, first: int, last: int) -> Consumer | None:
+        """Return a consumer that has named a part of this hash range, or None."""
+        order = self._outstanding.order
+        ranges = None if order is None else order.ranges
+        return None if ranges is None else ranges.owner_within(first, last)
 
     def announce_end(self) -> None:
         """Tell the consumers of a terminated topic if no more messages can reach them."""
@@ -304,93 +394,203 @@ class Dispatcher:
                 consumer.end_notified = True
                 consumer.notify(ConsumerEvent.END_OF_TOPIC)
 
-    def _on_capacity(self, consumer: ConsumerSession) -> None:
-        self.sender.picker.offer(consumer)
+    # --- acknowledged messages
 
-    # --- turns
+    def acknowledge_in_runs(self, positions: Sequence[MessagePosition]) -> list[MessagePosition]:
+        """Acknowledge the messages in the runs in flight, and return the other positions."""
+        progress = self._host.progress
+        selection, others = self._in_flight.select(positions)
+        for run, mask in selection:
+            progress.acknowledge(run.first_ordinal, mask)
+            if progress.counts.has_any:
+                progress.forget_failures(run.spans(mask))
+            self._outstanding.settle_run(run, mask)
+        return others
 
-    def schedule(self) -> None:
-        """Schedule a dispatch turn, unless one is already scheduled."""
-        if not self._scheduled and self.consumers and not self.paused:
-            self._scheduled = True
-            asyncio.get_running_loop().call_soon(self._run_turn)
+    def settle(self, key: EntryKey, mask: int) -> None:
+        """Stop tracking these messages of an entry, because they were acknowledged."""
+        self._outstanding.settle(key, mask)
 
-    def restart(self, after: Position) -> None:
-        """Forget all in-flight and waiting messages, and continue after this position."""
-        self._clear()
-        self.restarts += 1
-        self.reader.seek(after)
-        for consumer in self.consumers:
-            self.sender.picker.offer(consumer)
+    def settle_below(self, floor: int) -> None:
+        self._outstanding.settle_below(floor)
 
-    def close(self) -> None:
-        self.paused = True
-        self.is_closed = True
-        self.progress.wake()
-        self.throttle.close()
-        self.epoch_gate.close()
-        self.reader.close()
-        self.outcomes.close()
-        self._clear()
-        self.sender.picker.close()
+    def settle_range(self, first: int, end: int) -> None:
+        """Stop tracking the waiting messages in `range(first, end)`, but not those in flight."""
+        self._outstanding.settle_range(first, end)
 
-    def _clear(self) -> None:
-        self.outcomes.clear()
-        self._cache.close()
-        self._partly_sent.clear()
-        self.sender.has_untracked = False
-        if self._ordered is not None:
-            self._ordered.clear()
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+    def settle_acknowledged(self) -> None:
+        """Stop tracking all that the cursor has acknowledged. This scans all its entries."""
+        self._outstanding.settle_acknowledged(self._host.progress.cursor)
 
-    def _run_turn(self) -> None:
-        self._scheduled = False
-        self.progress.wake()  # the waiting tasks run after this turn
-        if self.paused:
-            return
-        if not self._host.may_dispatch() or (self.throttle.queues and not self.throttle.admits()):
-            self._host.turn_ended()
-            return
-        self.reader.begin_turn()
-        self._host.expiry.begin_turn()
-        self.outcomes.release_due()
-        self.sender.begin_turn(TURN_BYTES, len(self.consumers))
-        if self._partly_sent.is_evicted:
-            self._partly_sent.read_again()
-        elif self._ordered is None:
-            self._plain.run()
-        else:
-            self._ordered.run(self._clock.monotonic_s())
-        self.sender.end_turn()
-        self._partly_sent.turn_ended()
-        if self.sender.budget <= 0:
-            self.schedule()
-        else:
-            self._host.turn_ended()
+    # --- returned messages
 
-    def _notify_held_up(self, reason: str) -> None:
-        for consumer in self.consumers:
-            consumer.notify(HeldUp(reason))
+    def take_back(self, consumer: C, key: EntryKey, mask: int, failure: Failure) -> None:
+        """Queue those of these messages that a consumer has, for redelivery or dead-lettering."""
+        self._outcomes.take_back(consumer, key, mask, failure)
 
-    def _wake_in(self, seconds: float) -> None:
-        if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(seconds, self._on_timer)
+    def take_back_unused(self, consumer: C, in_progress: Mapping[EntryKey, int]) -> None:
+        """Queue a consumer's messages except `in_progress`, without counting a failure."""
+        self._outcomes.take_back_unused(consumer, in_progress)
 
-    def _on_timer(self) -> None:
-        self._timer = None
-        self.schedule()
+    def take_back_untracked(
+        self, entry: StoredEntry, mask: int, before: History, failure: Failure
+    ) -> None:
+        """Like `take_back`, for messages that are no longer tracked as in flight."""
+        self._outcomes.take_back_untracked(entry, mask, before, failure)
 
-    def _on_entries_read(self) -> None:
-        self.outcomes.forward_exhausted()
-        self.schedule()
+    def release_pending(self, key: EntryKey, mask: int) -> None:
+        """Redeliver messages that an aborted transaction had acknowledged."""
+        self._outcomes.release_pending(key, mask)
 
-    def _on_entry_trimmed(self, key: Key) -> None:
-        span = self.outcomes.span_of(key)
-        self.outcomes.drop_trimmed(key)
-        if span is not None and isinstance(self._cache.log, CompactedLog):
-            self._host.acknowledge_removed(span[0], sum(span))
+    def put_back_redeliveries(self) -> None:
+        """Let the queued redeliveries wait again, so that earlier messages that return go first."""
+        self._outstanding.put_back_redeliveries(self._host.progress.cursor)
 
+    def dead_letter(self, entry: StoredEntry, mask: int, history: History) -> None:
+        self._outcomes.dead_letter(entry, mask, history.count, history.reason)
 
-__all__ = ["DispatchHost", "Dispatcher", "InFlightEntry", "Key", "Part"]
+    def assume_sent_below(self, ordinal: int) -> None:
+        """Set `sent_end`, because clients have dropped their messages, or had another broker."""
+        self._outstanding.assume_sent_below(ordinal)
+
+    # --- outstanding messages
+
+    @property
+    def sent_end(self) -> int:
+        """The ordinal after the highest one that a client may have. `restart` keeps it."""
+        return self._outstanding.sent_end
+
+    @property
+    def messages_in_flight(self) -> int:
+        return self._in_flight.messages
+
+    @property
+    def exhausted_messages(self) -> int:
+        """The number of messages that have no deliveries left, and are being dead-lettered."""
+        return self._waiting.messages[Wait.DEAD_LETTER]
+
+    @property
+    def has_divided(self) -> bool:
+        """False if no entry has ever been sent in several parts."""
+        return self._in_flight.has_divided
+
+    @property
+    def has_untracked(self) -> bool:
+        """Whether the dispatcher has stopped tracking some unacknowledged messages to save memory.
+
+        These messages are not lost. If their consumer leaves, dispatch restarts from the
+        subscription's first unacknowledged message.
+        """
+        return self._outstanding.has_untracked
+
+    def span_of(self, key: EntryKey) -> tuple[int, int] | None:
+        """Return an entry's first ordinal and size, if it has messages in flight or waiting."""
+        return self._outstanding.span_of(key)
+
+    def mask_in_flight(self, key: EntryKey, consumer: C | None = None) -> int:
+        """Return the messages of an entry that are in flight to a consumer, or to any."""
+        return self._in_flight.mask_of(key, consumer)
+
+    def tracked_mask(self, key: EntryKey) -> int:
+        """Return the messages of an entry that are in flight or waiting."""
+        return self._outstanding.tracked_mask(key)
+
+    def exhausted_mask(self, key: EntryKey) -> int:
+        """Return the `exhausted_messages` of an entry."""
+        return self._waiting.mask_of(key, Wait.DEAD_LETTER)
+
+    def masks_in_flight(self) -> dict[int, int]:
+        """Return the messages in flight, by the first ordinal of their entry."""
+        return dict(self._in_flight.masks())
+
+    def entries_in_flight(self, consumer: C) -> list[EntryKey]:
+        return self._in_flight.entries_of(consumer)
+
+    def consumers_of(self, key: EntryKey, mask: int = -1) -> list[Consumer]:
+        """Return the consumers to which these messages of an entry are in flight."""
+        return self._in_flight.consumers_of(key, mask)
+
+    def abort_epoch_of(self, key: EntryKey, bit: int) -> int | None:
+        """Return the abort epoch in which a message was sent, or None if it is not in flight."""
+        return self._in_flight.abort_epoch_of(key, bit)
+
+    def has_batch_in_flight_at(self, ordinal: int) -> bool:
+        return self._in_flight.begins_batch(ordinal)
+
+    def tracked_before(self, end: int) -> Iterator[PendingEntry]:
+        """Yield the messages in flight or waiting, of the entries that begin before `end`."""
+        for key in dict.fromkeys([*self._in_flight.entries_of(), *self._waiting.entries]):
+            if (span := self.span_of(key)) is not None and span[0] < end:
+                yield PendingEntry(*key, *span, self.tracked_mask(key))
+
+    def waiting_keys_of(self, key: EntryKey, mask: int) -> list[str]:
+        """Return the keys of some messages of a waiting entry, if the mode orders by key."""
+        entry = self._waiting.get(key)
+        keys = [entry.keys[index] for index in set_bits(mask)] if entry and entry.keys else []
+        return [one for one in keys if one is not None]
+
+    def returned_ordinals(self) -> list[int]:
+        """Return for each entry with messages to redeliver an ordinal up to the first of them."""
+        waiting = [entry.first_ordinal for entry in self._waiting]
+        return waiting + [piece.ordinal for piece in self._outstanding.redeliveries]
+
+    def chunks_needed_before(self, floor: int) -> list[int]:
+        """Return the ordinals below `floor` of the chunks whose message ends at or after it."""
+        return self._sender.chunk_tracker.needed_before(floor)
+
+    def early_chunks(self) -> list[int]:
+        """Return the ordinals of the chunks read so far that do not end their message."""
+        return [*self._sender.chunk_tracker.before_last()]
+
+    # --- status
+
+    @property
+    def delivered_everything(self) -> bool:
+        """Whether no stored message awaits delivery or redelivery."""
+        return not self._outstanding.has_unsent and self._reader.at_end
+
+    @property
+    def has_sent_all_read(self) -> bool:
+        """Whether no new message that was read from the log is queued or being filtered."""
+        return not (self._outstanding.unsent or self._reader.is_filtering)
+
+    @property
+    def problem(self) -> str | None:
+        """The error that currently makes reads of the log fail, or None."""
+        return self._reader.problem or self._cache.problem or self._partly_sent.problem
+
+    @property
+    def is_reading(self) -> bool:
+        """Whether the next delivery may be waiting for a read of the log."""
+        reader = self._reader.source
+        return reader.is_reading or self._cache.is_reading or self._partly_sent.is_reading
+
+    @property
+    def switching(self) -> bool:
+        """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
+        return self._picker.switching
+
+    @property
+    def throttled_by(self) -> Limit | None:
+        """The rate limit that currently delays delivery, or None."""
+        limit = self._throttle.held_by
+        return limit if limit and self.consumers and not self.delivered_everything else None
+
+    def bounds_met(self) -> list[Block]:
+        """Return the limits of dispatch that are reached."""
+        return self._sender.capacity.bounds_met()
+
+    def counts(self) -> DispatchCounts:
+        """Return the current figures, in constant time."""
+        return counts_of(self._sender)
+
+    def waiting_keys(self) -> WaitingKeys:
+        return waiting_keys(self._outstanding.order)
+
+    def capacity_reasons(self) -> list[Blocked]:
+        """Return the reasons why the active consumers cannot take messages."""
+        return capacity_reasons(self._sender.capacity, [*filter(self.is_active, self.consumers)])
+
+    def skipped_tags(self) -> tuple[SkippedTag, ...]:
+        """Return the tags of the messages that the filter has rejected."""
+        return self._reader.skipped.stats(self._reader.wanted_tags)

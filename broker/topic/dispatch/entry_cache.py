@@ -6,17 +6,17 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Container
 
+from broker.api.requests import EntryKey
 from broker.settings import BrokerLimits
-from broker.topic.dispatch.in_flight import Key
 from broker.topic.log.compacted_log import ReadableLog
+from broker.topic.log.run import ENTRY_OVERHEAD_BYTES
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.log.tail_cache import ENTRY_OVERHEAD_BYTES
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 
-RUN_ENTRIES = 100
+READ_ENTRIES = 100
 """Maximum number of consecutive waiting entries to read at once."""
 
 
@@ -32,9 +32,9 @@ class EntryCache:
         log: ReadableLog,
         limits: BrokerLimits,
         clock: Clock,
-        waiting: Container[Key],
+        waiting: Container[EntryKey],
         wake: Callable[[], None],
-        on_trimmed: Callable[[Key], None],
+        on_trimmed: Callable[[EntryKey], None],
     ) -> None:
         self.log = log
         self._read_ahead = log.memory.read_ahead
@@ -43,7 +43,7 @@ class EntryCache:
         self._waiting = waiting
         self._wake = wake
         self._on_trimmed = on_trimmed
-        self._entries: OrderedDict[Key, StoredEntry] = OrderedDict()
+        self._entries: OrderedDict[EntryKey, StoredEntry] = OrderedDict()
         self._size_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self.was_evicted = False
@@ -51,7 +51,7 @@ class EntryCache:
         self.problem: str | None = None
         """The error that currently makes reads of the log fail, or None."""
 
-    def get(self, key: Key) -> StoredEntry | None:
+    def get(self, key: EntryKey) -> StoredEntry | None:
         """Return the cached entry, or None on a miss.
 
         A miss starts a read in the background, unless one is already running.
@@ -73,7 +73,7 @@ class EntryCache:
             self._size_bytes -= len(oldest.body)
         self._count()
 
-    def drop(self, key: Key) -> None:
+    def drop(self, key: EntryKey) -> None:
         entry = self._entries.pop(key, None)
         if entry is not None:
             self._size_bytes -= len(entry.body)
@@ -103,17 +103,17 @@ class EntryCache:
         self._size_bytes = 0
         self._count()
 
-    async def _read(self, key: Key) -> None:
+    async def _read(self, key: EntryKey) -> None:
         ledger_id, entry_id = key
-        run = 1
-        while (ledger_id, entry_id + run) in self._waiting and run < RUN_ENTRIES:
-            run += 1
+        count = 1
+        while (ledger_id, entry_id + count) in self._waiting and count < READ_ENTRIES:
+            count += 1
         after = Position(LedgerId(ledger_id), EntryId(entry_id - 1))
         found: list[StoredEntry] = []
         while key in self._waiting:
             try:
                 max_bytes = self._read_ahead.read_bytes(self.log.tenant)
-                found = await self.log.read(after, run, max_bytes)
+                found = await self.log.read(after, count, max_bytes)
                 if found:
                     break
             except MagnetarError as error:

@@ -12,15 +12,11 @@ Append times never decrease, so setting a clock back makes messages expire late,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Protocol
 
 from broker.topic.dispatch.dead_letter_port import DeadLetters
+from broker.topic.dispatch.host import DispatchHost
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.cursor import Cursor
-from broker.topic.state.redelivery import RedeliveryCounts
-from broker.topic.state.transaction_state import TransactionState
 from magnetar.errors import InvalidFrame, MagnetarError
-from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
 MAX_DEAD_LETTERING_ENTRIES = 1_000
@@ -29,42 +25,13 @@ EXPIRED = "expired"
 """The failure reason stored with an expired message in the dead-letter topic."""
 
 
-class ExpiryHost(Protocol):
-    """The members of `Subscription` that `Expiry` uses."""
-
-    name: str
-    durable: bool
-    is_reader: bool
-    epoch: int
-    cursor: Cursor
-    counts: RedeliveryCounts
-    transactions: TransactionState
-
-    @property
-    def policies(self) -> TopicPolicies: ...
-
-    @property
-    def dead_letters(self) -> DeadLetters: ...
-
-    @property
-    def max_deliveries(self) -> int:
-        """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
-
-    def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
-        """Acknowledge messages without delivering them."""
-
-    def wake(self) -> None:
-        """Resume dispatch."""
-
-
 class Expiry:
-    def __init__(self, host: ExpiryHost, clock: Clock) -> None:
+    def __init__(self, host: DispatchHost) -> None:
         self._host = host
-        self._clock = clock
         self._now_ms = 0
         self._ttl_ms = 0
-        self.ttl_ms_at: Callable[[int], int] | None = None
-        """Returns a further time to live for the entry at an ordinal, or 0."""
+        self.ttl_ms_at: Callable[[int], tuple[int, int]] | None = None
+        """Returns a further time to live at an ordinal, or 0, and the ordinal where it changes."""
         self._dead_letters: DeadLetters | None = None
         self._dead_lettering: dict[int, int] = {}
         self.expired_messages = 0
@@ -94,28 +61,36 @@ class Expiry:
         Each item is a pair: the offset of the entry's first message, and a bitmap of the messages
         that reached the limit.
         """
-        times, counts = self._host.max_deliveries, self._host.counts
+        times, counts = self._host.max_deliveries, self._host.progress.counts
         for first in counts.delivered_at_least(times) if times else ():
             yield first, counts.mask_delivered(first, times)
 
     def exhausted(self, entry: StoredEntry) -> int:
         """Return a bitmap of the entry's messages that reached `max_deliveries`."""
         times = self._host.max_deliveries
-        return self._host.counts.mask_delivered(entry.first_ordinal, times) if times else 0
+        return self._host.progress.counts.mask_delivered(entry.first_ordinal, times) if times else 0
 
-    def begin_turn(self) -> None:
-        """Read the clock and the expiry policies once for the whole next dispatch turn."""
-        self._now_ms = self._clock.wall_ms()
-        policies = self._host.policies
+    def begin_pass(self, now_ms: int, policies: TopicPolicies) -> None:
+        """Use this time and these policies for a whole pass of dispatch, or for a whole scan."""
+        self._now_ms = now_ms
         self._ttl_ms = policies.message_ttl_ms
         self._dead_letters = (
             self._host.dead_letters if policies.dead_letter_expired and self._host.durable else None
         )
 
-    @property
-    def applies_to_all(self) -> bool:
-        """Whether `live` may remove messages that have no time to live of their own."""
-        return bool(self._ttl_ms or self._dead_lettering) or self.ttl_ms_at is not None
+    def may_apply(self, first: int, end: int, appended_ms: int) -> bool:
+        """Return whether `live` may remove plain messages with ordinals in `range(first, end)`.
+
+        `appended_ms` is the append time of the first.
+        """
+        if self._host.is_reader:
+            return False
+        if self._dead_lettering or 0 < self._ttl_ms <= self._now_ms - appended_ms:
+            return True
+        if self.ttl_ms_at is None:
+            return False
+        further_ms, changes_at = self.ttl_ms_at(first)
+        return changes_at < end or 0 < further_ms <= self._now_ms - appended_ms
 
     def live(self, entry: StoredEntry, mask: int) -> int:
         """Filter the expired messages out of the bitmap `mask`, and return the new bitmap.
@@ -133,12 +108,14 @@ class Expiry:
         return mask & ~expired
 
     def expired_of(self, entry: StoredEntry, mask: int) -> int:
-        """Return a bitmap of the messages in `mask` that had expired when this turn began."""
+        """Return a bitmap of the messages in `mask` that had expired when this pass began."""
         common_ms = self._ttl_ms if self.ttl_ms_at is None else self._common_ttl_ms(entry)
         if not (common_ms or entry.expires) or self._host.policies.expiry_suspended:
             return 0
         age_ms = self._now_ms - self.start_ms(entry)
-        mask &= ~self._host.counts.pending_in(entry.first_ordinal)  # a commit may acknowledge them
+        mask &= ~self._host.progress.counts.pending_in(
+            entry.first_ordinal
+        )  # a commit may acknowledge them
         if common_ms and age_ms >= common_ms:
             expired = mask
         elif not entry.expires:
@@ -155,7 +132,7 @@ class Expiry:
 
     def _common_ttl_ms(self, entry: StoredEntry) -> int:
         """Return the time to live that all messages of an entry have, or 0."""
-        further_ms = self.ttl_ms_at(entry.first_ordinal) if self.ttl_ms_at else 0
+        further_ms = self.ttl_ms_at(entry.first_ordinal)[0] if self.ttl_ms_at else 0
         return min(self._ttl_ms or further_ms, further_ms or self._ttl_ms)
 
     def start_ms(self, entry: StoredEntry) -> int:
@@ -186,16 +163,16 @@ class Expiry:
         first = entry.first_ordinal
         if mask := mask & ~self._dead_lettering.get(first, 0):
             self._dead_lettering[first] = self._dead_lettering.get(first, 0) | mask
-            for part, history in [*self._host.counts.split(first, mask)]:
+            for part, history in [*self._host.progress.counts.split(first, mask)]:
                 self._dead_letter(entry, part, history.count, reason)
 
     def _dead_letter(self, entry: StoredEntry, mask: int, deliveries: int, reason: str) -> None:
-        first, epoch = entry.first_ordinal, self._host.epoch
+        first, epoch = entry.first_ordinal, self._host.progress.epoch
 
         def done(error: MagnetarError | None) -> None:
             if error is None and reason == EXPIRED:
                 self.expired_messages += mask.bit_count()
-            if epoch != self._host.epoch:
+            if epoch != self._host.progress.epoch:
                 return
             was_full = self.full
             left = self._dead_lettering.get(first, 0) & ~mask

@@ -6,6 +6,7 @@ The mode changes only while the subscription has no consumers.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 
 from broker.api.requests import SubscriptionKind
 
@@ -13,7 +14,7 @@ SHARING = (SubscriptionKind.SHARED, SubscriptionKind.KEY_SHARED)
 SINGLE_CONSUMER = (SubscriptionKind.EXCLUSIVE, SubscriptionKind.BROADCAST)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Mode:
     """A subscription's type, and the delivery rules that follow from the type.
 
@@ -31,42 +32,42 @@ class Mode:
     ranged: bool = False
     """Whether the consumers of a key-shared subscription name their hash ranges."""
 
-    @property
+    @cached_property
     def sharing(self) -> bool:
         """Whether several consumers are served at once, each strictly within its permits."""
         return self.kind in SHARING
 
-    @property
+    @cached_property
     def single_consumer(self) -> bool:
         """Whether only one consumer may attach."""
         return self.kind in SINGLE_CONSUMER
 
-    @property
+    @cached_property
     def sticky(self) -> bool:
         """Whether each key goes to one consumer at a time."""
         return self.kind is SubscriptionKind.KEY_SHARED
 
-    @property
+    @cached_property
     def ordered(self) -> bool:
         """Whether messages are ordered per key, which requires dispatch to track keys."""
         return self.sticky or self.hold
 
-    @property
+    @cached_property
     def in_order(self) -> bool:
         """Whether one consumer at a time gets all messages, in log order."""
         return not self.sharing
 
-    @property
+    @cached_property
     def waits_for_absent(self) -> bool:
         """Whether a disconnected consumer stays active for a grace period, so it can reconnect."""
         return self.kind is SubscriptionKind.FAILOVER
 
-    @property
+    @cached_property
     def cumulative(self) -> bool:
         """Whether cumulative acknowledgement is allowed, which requires delivery in log order."""
         return self.in_order and not self.hold
 
-    @property
+    @cached_property
     def guarded(self) -> bool:
         """Whether dispatch must pause while another broker may still be delivering the topic.
 

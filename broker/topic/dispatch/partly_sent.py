@@ -5,10 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from broker.topic.dispatch.in_flight import Key
-from broker.topic.dispatch.sender import Piece, Sender
+from broker.api.requests import EntryKey
+from broker.topic.dispatch.sender import Sender
 from broker.topic.log.compacted_log import CompactedLog
-from broker.topic.log.filtered_log import FilterHost
 from broker.topic.log.priority_reader import PrioritizedEntry, priorities_of
 from broker.topic.log.stored_entry import StoredEntry
 from ledger.position import Position
@@ -18,7 +17,7 @@ from magnetar.runtime.clock import Clock
 
 
 class EvictedEntry(StoredEntry):
-    """Keeps the place of an entry in a `Sender`'s queues, without its body."""
+    """Keeps the place of a queued entry, without its body."""
 
     __slots__ = ("is_prioritized", "priority")
 
@@ -36,16 +35,15 @@ class EvictedEntry(StoredEntry):
 
 
 class PartlySentEntries:
-    """Counts the entries in a `Sender`'s queues, and reads them again after an eviction.
+    """Counts the queued entries, and reads them again after an eviction.
 
-    No dispatch turn may run while `is_evicted`. `wake` is called when the entries are back.
+    No pass of dispatch may run while `is_evicted`. `wake` is called when the entries are back.
     """
 
-    def __init__(
-        self, sender: Sender, host: FilterHost, clock: Clock, wake: Callable[[], None]
-    ) -> None:
+    def __init__(self, sender: Sender, clock: Clock, wake: Callable[[], None]) -> None:
         self._sender = sender
-        self._host = host
+        self._outstanding = sender.outstanding
+        self._host = sender.host
         self._clock = clock
         self._wake = wake
         self._read_ahead = sender.cache.log.memory.read_ahead
@@ -60,30 +58,30 @@ class PartlySentEntries:
     def is_reading(self) -> bool:
         return self._task is not None
 
-    def turn_ended(self) -> None:
-        """Count what the sender keeps for its next turn."""
-        sender = self._sender
-        if self._size_bytes or sender.unsent or sender.redeliveries or sender.unrouted:
+    def pass_ended(self) -> None:
+        """Count what stays queued for the next pass."""
+        queued = self._outstanding
+        if self._size_bytes or queued.unsent or queued.redeliveries or queued.unrouted:
             # Pieces of one entry are adjacent, and a queue rarely has more than two entries.
-            ends = {queue[at].entry for queue in sender.queues() if queue for at in (0, -1)}
+            ends = {queue[at].entry for queue in queued.queues if queue for at in (0, -1)}
             size_bytes = sum(len(entry.body) for entry in ends)
-            if size_bytes != self._size_bytes or sender.has_sent:
-                self._hold(size_bytes)
+            if size_bytes != self._size_bytes or self._sender.has_sent:
+                self._count(size_bytes)
 
     def evict(self) -> None:
         sender = self._sender
-        may_be_overtaken = sender.mode.prioritized and sender.reader.source.is_reading
-        if sender.cache.is_reading or may_be_overtaken:  # the next turn needs both entries
-            self._hold(self._size_bytes)
+        may_be_overtaken = self._outstanding.mode.prioritized and sender.reader.source.is_reading
+        if sender.cache.is_reading or may_be_overtaken:  # the next pass needs both entries
+            self._count(self._size_bytes)
             return
         self._size_bytes = 0
         self.is_evicted = True
-        self._replace(lambda piece: EvictedEntry(piece.entry))
+        self._outstanding.replace_entries(EvictedEntry)
 
     def read_again(self) -> None:
         """Start to read the evicted entries, if a consumer can take messages."""
         sender = self._sender
-        if self._task is None and sender.picker.first(sender.has_capacity) is not None:
+        if self._task is None and sender.picker.first(sender.capacity.has_any) is not None:
             self._task = asyncio.get_running_loop().create_task(self._read_all())
 
     def stop_reading(self) -> None:
@@ -92,40 +90,30 @@ class PartlySentEntries:
             self._task = None
 
     def clear(self) -> None:
-        """Empty the sender's queues."""
+        """Note that the queues have been emptied."""
         self.stop_reading()
-        for queue in self._sender.queues():
-            queue.clear()
-        self._hold(0)
+        self._count(0)
         self.is_evicted = False
         self.problem = None
 
-    def _hold(self, size_bytes: int) -> None:
+    def _count(self, size_bytes: int) -> None:
         self._size_bytes = size_bytes
         self._read_ahead.hold(self._tenant, self, size_bytes)
 
-    def _replace(self, entry_for: Callable[[Piece], StoredEntry | None]) -> None:
-        for queue in self._sender.queues():
-            pieces = [*queue]
-            queue.clear()
-            for piece in pieces:
-                if (entry := entry_for(piece)) is not None:
-                    queue.append(piece._replace(entry=entry))
-
     async def _read_all(self) -> None:
-        evicted = {piece.key: piece.entry for queue in self._sender.queues() for piece in queue}
+        evicted = {one.entry.key: one.entry for queue in self._outstanding.queues for one in queue}
         async with self._read_ahead.reads.permit():
             found = {key: await self._read(key, entry) for key, entry in evicted.items()}
         self._task = self.problem = None
         self.is_evicted = False
-        self._replace(lambda piece: _restored(piece.entry, found[piece.key]))
-        self.turn_ended()
+        self._outstanding.replace_entries(lambda entry: _restored(entry, found[entry.key]))
+        self.pass_ended()
         self._wake()
         for key, entry in evicted.items():
             if found[key] is None and isinstance(self._sender.cache.log, CompactedLog):
                 self._host.acknowledge_removed(entry.first_ordinal, entry.end_ordinal)
 
-    async def _read(self, key: Key, evicted: StoredEntry) -> StoredEntry | None:
+    async def _read(self, key: EntryKey, evicted: StoredEntry) -> StoredEntry | None:
         """Return None if the entry is acknowledged, or was trimmed or compacted away."""
         log = self._sender.cache.log
         after = Position(LedgerId(evicted.ledger_id), EntryId(evicted.entry_id - 1))
@@ -144,7 +132,7 @@ class PartlySentEntries:
 
 
 def _restored(evicted: StoredEntry, entry: StoredEntry | None) -> StoredEntry | None:
-    assert isinstance(evicted, EvictedEntry), "no turn runs between an eviction and its read"
+    assert isinstance(evicted, EvictedEntry), "no pass runs between an eviction and its read"
     if entry is not None and evicted.is_prioritized and priorities_of(entry):
         return PrioritizedEntry(entry, evicted.priority)
     return entry

@@ -3,38 +3,38 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Protocol
 
 from broker.api.requests import ConsumerEvent, SubscriptionKind
-from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.failover import Failover
 from broker.topic.dispatch.mode import Mode
-from broker.topic.dispatch.ring import Ring
 
-HasCapacity = Callable[[ConsumerSession], bool]
+HasCapacity = Callable[[Consumer], bool]
 
 
 class ConsumerPicker(Protocol):
     """A strategy for picking among the consumers of one subscription."""
 
-    def join(self, consumer: ConsumerSession) -> None: ...
+    def join(self, consumer: Consumer) -> None: ...
 
-    def leave(self, consumer: ConsumerSession) -> None: ...
+    def leave(self, consumer: Consumer) -> None: ...
 
-    def offer(self, consumer: ConsumerSession) -> None:
+    def offer(self, consumer: Consumer) -> None:
         """Make a consumer eligible again, because it may have capacity for more messages."""
 
-    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> Consumer | None:
         """Return the next consumer to serve among those that have capacity, or None."""
 
-    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: Consumer, successor: Consumer) -> None:
         """Replace a consumer with its new session after a reconnect."""
 
-    def served(self, consumer: ConsumerSession) -> None:
+    def served(self, consumer: Consumer) -> None:
         """Record that the consumer was sent messages."""
 
-    def is_active(self, consumer: ConsumerSession) -> bool:
+    def is_active(self, consumer: Consumer) -> bool:
         """Return whether the consumer is active rather than on standby."""
 
     @property
@@ -50,29 +50,29 @@ class SinglePicker:
     switching = False
 
     def __init__(self) -> None:
-        self._consumer: ConsumerSession | None = None
+        self._consumer: Consumer | None = None
 
-    def join(self, consumer: ConsumerSession) -> None:
+    def join(self, consumer: Consumer) -> None:
         self._consumer = consumer
 
-    def leave(self, consumer: ConsumerSession) -> None:
+    def leave(self, consumer: Consumer) -> None:
         if self._consumer is consumer:
             self._consumer = None
 
-    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: Consumer, successor: Consumer) -> None:
         self._consumer = successor
 
-    def offer(self, consumer: ConsumerSession) -> None:
+    def offer(self, consumer: Consumer) -> None:
         pass
 
-    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> Consumer | None:
         consumer = self._consumer
         return consumer if consumer is not None and has_capacity(consumer) else None
 
-    def served(self, consumer: ConsumerSession) -> None:
+    def served(self, consumer: Consumer) -> None:
         pass
 
-    def is_active(self, consumer: ConsumerSession) -> bool:
+    def is_active(self, consumer: Consumer) -> bool:
         return True
 
     def close(self) -> None:
@@ -80,50 +80,54 @@ class SinglePicker:
 
 
 class RoundRobinPicker:
-    """The picker for shared subscriptions, whose consumers of one priority level take turns."""
+    """The picker for shared subscriptions. It serves the consumers of one priority in rotation.
+
+    A full consumer is *parked* when it is next, so that later rounds do not check it. `offer` adds
+    it again at the back. The order never changes otherwise, so each is served once per round.
+    """
 
     switching = False
 
     def __init__(self) -> None:
-        self._rings: dict[int, Ring[ConsumerSession]] = {}
-        """The rings by priority level, in ascending order."""
+        self._rings: dict[int, OrderedDict[Consumer, None]] = {}
+        """The consumers that are not parked, by priority level in ascending order."""
 
-    def join(self, consumer: ConsumerSession) -> None:
+    def join(self, consumer: Consumer) -> None:
         level = consumer.priority_level
         if level not in self._rings:
             used = {number: ring for number, ring in self._rings.items() if ring}
-            self._rings = dict(sorted({**used, level: Ring[ConsumerSession]()}.items()))
-        self._rings[level].offer(consumer)
+            self._rings = dict(sorted({**used, level: OrderedDict[Consumer, None]()}.items()))
+        self._rings[level][consumer] = None
 
-    def leave(self, consumer: ConsumerSession) -> None:
+    def leave(self, consumer: Consumer) -> None:
         if ring := self._rings.get(consumer.priority_level):
-            ring.leave(consumer)
+            ring.pop(consumer, None)
         consumer.parked = False
 
-    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: Consumer, successor: Consumer) -> None:
         self.leave(consumer)
         self.join(successor)
 
-    def offer(self, consumer: ConsumerSession) -> None:
+    def offer(self, consumer: Consumer) -> None:
         if not consumer.closed and consumer.permits > 0:
             consumer.parked = False
             self.join(consumer)
 
-    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
-        def checked(consumer: ConsumerSession) -> bool:
-            consumer.parked = not has_capacity(consumer)
-            return not consumer.parked
-
+    def first(self, has_capacity: HasCapacity) -> Consumer | None:
         for ring in self._rings.values():
-            if (consumer := ring.first(checked)) is not None:
-                return consumer
+            while ring:
+                consumer = next(iter(ring))
+                consumer.parked = not has_capacity(consumer)
+                if not consumer.parked:
+                    return consumer
+                del ring[consumer]
         return None
 
-    def served(self, consumer: ConsumerSession) -> None:
-        if ring := self._rings.get(consumer.priority_level):
-            ring.served(consumer)
+    def served(self, consumer: Consumer) -> None:
+        if (ring := self._rings.get(consumer.priority_level)) and consumer in ring:
+            ring.move_to_end(consumer)
 
-    def is_active(self, consumer: ConsumerSession) -> bool:
+    def is_active(self, consumer: Consumer) -> bool:
         return True
 
     def close(self) -> None:
@@ -142,33 +146,33 @@ class FailoverPicker:
         self,
         partition: int,
         drain_s: float,
-        take_back: Callable[[ConsumerSession], None],
+        take_back: Callable[[Consumer], None],
         wake: Callable[[], None],
     ) -> None:
-        self._group: Failover[ConsumerSession] = Failover(partition)
+        self._group: Failover[Consumer] = Failover(partition)
         self._drain_s = drain_s
         self._take_back = take_back
         self._wake = wake
-        self._announced: ConsumerSession | None = None
+        self._announced: Consumer | None = None
         self._timer: asyncio.TimerHandle | None = None
 
     @property
     def switching(self) -> bool:
         return self._group.successor is not None
 
-    def join(self, consumer: ConsumerSession) -> None:
+    def join(self, consumer: Consumer) -> None:
         self._group.join(consumer, consumer.name, consumer.priority_level)
         if self._group.active is not consumer:
             consumer.notify(ConsumerEvent.STANDS_BY)
         self._changed()
 
-    def leave(self, consumer: ConsumerSession) -> None:
+    def leave(self, consumer: Consumer) -> None:
         self._group.leave(consumer)
         if self._announced is consumer:
             self._announced = None
         self._changed()
 
-    def replace(self, consumer: ConsumerSession, successor: ConsumerSession) -> None:
+    def replace(self, consumer: Consumer, successor: Consumer) -> None:
         self._group.replace(consumer, successor)
         if self._announced is consumer:
             self._announced = None
@@ -176,19 +180,19 @@ class FailoverPicker:
             successor.notify(ConsumerEvent.STANDS_BY)
         self._changed()
 
-    def offer(self, consumer: ConsumerSession) -> None:
+    def offer(self, consumer: Consumer) -> None:
         pass
 
-    def first(self, has_capacity: HasCapacity) -> ConsumerSession | None:
+    def first(self, has_capacity: HasCapacity) -> Consumer | None:
         if self.switching:
             self._changed()
         served = self._group.served
         return served if served is not None and has_capacity(served) else None
 
-    def served(self, consumer: ConsumerSession) -> None:
+    def served(self, consumer: Consumer) -> None:
         pass
 
-    def is_active(self, consumer: ConsumerSession) -> bool:
+    def is_active(self, consumer: Consumer) -> bool:
         return self._group.active is consumer
 
     def close(self) -> None:
@@ -226,7 +230,7 @@ class FailoverPicker:
 def picker_for(
     mode: Mode,
     drain_s: float,
-    take_back: Callable[[ConsumerSession], None],
+    take_back: Callable[[Consumer], None],
     wake: Callable[[], None],
 ) -> ConsumerPicker:
     match mode.kind:

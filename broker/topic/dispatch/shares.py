@@ -1,11 +1,11 @@
-"""Divides the messages of one entry among the consumers of a shared subscription."""
+"""Divides the messages of one entry or run among the consumers of a shared subscription."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-from broker.topic.dispatch.consumer_session import ConsumerSession
+from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.masks import by_rank
 from broker.topic.dispatch.picker import ConsumerPicker
 from broker.topic.state.cursor import full_mask
@@ -14,26 +14,22 @@ from magnetar.entry import MAX_MESSAGES_A_BATCH
 PACE_WINDOW_S: Final = 0.25
 FAST_MESSAGES: Final = 100
 """Consumers that acknowledge this many messages each per window get whole entries."""
-MAX_STEP_ENTRIES: Final = 20
-"""The most entries that a consumer gets before it is the next one's turn, as in Pulsar."""
 BACKLOG_STEPS: Final = 8
 """A consumer gets its equal share of a backlog in at least this many steps."""
 
 
 class Pace:
-    """Chooses how many messages a consumer gets before it is the next one's turn.
+    """Chooses how many messages of one entry a consumer gets before the next one is served.
 
     Dividing an entry costs a delivery per consumer. That gains nothing if one consumer finishes the
     entry in a moment, or if the backlog has enough entries for all.
     """
 
-    __slots__ = ("_acknowledged", "_previous", "_since_s", "step_entries")
+    __slots__ = ("_acknowledged", "_previous", "_since_s")
 
     def __init__(self) -> None:
         self._since_s = 0.0
         self._acknowledged = self._previous = 0
-        self.step_entries = 1
-        """The entries of the last `step`: about as many as a consumer finishes in a window."""
 
     def step(self, now_s: float, acknowledged: int, undelivered: int, consumers: int) -> int:
         """Return the step, at least 1. `acknowledged` is the subscription's running total."""
@@ -42,7 +38,6 @@ class Pace:
             self._previous = recent = recent if elapsed_s < 2 * PACE_WINDOW_S else 0
             self._since_s, self._acknowledged = now_s, acknowledged
         each = max(recent, self._previous) // consumers
-        self.step_entries = min(max(each, 1), MAX_STEP_ENTRIES)
         if each >= FAST_MESSAGES:
             return MAX_MESSAGES_A_BATCH
         return max(each, undelivered // (BACKLOG_STEPS * consumers), 1)
@@ -50,46 +45,46 @@ class Pace:
 
 def divide(
     picker: ConsumerPicker,
-    capacity_of: Callable[[ConsumerSession], int],
+    capacity_of: Callable[[Consumer], int],
     mask: int,
     limit: int,
     step: int,
     *,
     interleaved: bool,
-) -> dict[ConsumerSession, int]:
+) -> dict[Consumer, int]:
     """Divide the first `limit` messages of `mask` in round-robin order, `step` at a time.
 
     Return each consumer's messages as a mask. A consumer that is served moves to the back of the
     picker. Unless they are `interleaved`, each consumer gets as many messages, but adjacent ones.
     """
-    capacities: dict[ConsumerSession, int] = {}
-    ranks: dict[ConsumerSession, int] = {}
-    this_round: dict[ConsumerSession, None] = {}
+    capacities: dict[Consumer, int] = {}
+    ranks: dict[Consumer, int] = {}
+    this_round: dict[Consumer, None] = {}
 
-    def has_capacity(consumer: ConsumerSession) -> bool:
+    def has_capacity(consumer: Consumer) -> bool:
         if consumer not in capacities:
             capacities[consumer] = capacity_of(consumer)
         return capacities[consumer] > 0
 
-    def give(consumer: ConsumerSession, bits: int) -> None:
-        ranks[consumer] = ranks.get(consumer, 0) | bits
-        capacities[consumer] -= bits.bit_count()
-
-    given, end = 0, min(mask.bit_count(), limit)
+    given = 0
+    end = min(mask.bit_count(), limit)
     while given < end and (consumer := picker.first(has_capacity)) is not None:
         if consumer in this_round:
             # Whole rounds leave the order as it is, so they are given at once.
-            members = [*this_round]
-            width = step * len(members)
-            rounds = min((end - given) // width, *(capacities[one] // step for one in members))
-            pattern = full_mask(width * rounds) // full_mask(width) * full_mask(step)
-            for place, one in enumerate(members):
-                give(one, pattern << (given + place * step))
+            width = step * len(this_round)
+            least = min(map(capacities.__getitem__, this_round))
+            rounds = min((end - given) // width, least // step)
+            pattern = full_mask(width * rounds) // full_mask(width) * full_mask(step) << given
+            for one in this_round:
+                ranks[one] |= pattern
+                capacities[one] -= rounds * step
+                pattern <<= step
             given += width * rounds
             this_round.clear()
             continue
         count = min(step, end - given, capacities[consumer])
-        give(consumer, full_mask(count) << given)
+        ranks[consumer] = ranks.get(consumer, 0) | (1 << count) - 1 << given
+        capacities[consumer] -= count
         given += count
         this_round[consumer] = None
         picker.served(consumer)

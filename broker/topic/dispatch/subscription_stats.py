@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum
 
+from broker.api.hash_ranges import Range
 from broker.api.requests import SubscriptionKind
 from magnetar.admin.connection_values import ClientInfo
 
@@ -54,6 +56,44 @@ class Blocked:
 
     reason: Block
     text: str
+
+
+@dataclass(frozen=True, slots=True)
+class DispatchCounts:
+    """The figures of one dispatcher. They count messages unless the name says otherwise."""
+
+    in_flight: int
+    ready: int
+    """Messages that wait for a consumer to be redelivered to."""
+    delayed: int
+    set_aside: int
+    """New messages that wait for a busy key or consumer."""
+    exhausted: int
+    """Messages that have no deliveries left, and are being dead-lettered."""
+    filtered: int
+    in_flight_entries: int
+    waiting_entries: int
+    ordered_keys: int
+    held_keys: int
+    last_delivered_ms: int
+
+    @property
+    def returned(self) -> int:
+        """The messages that were delivered before, and are no longer in flight."""
+        return self.ready + self.delayed + self.exhausted
+
+
+@dataclass(frozen=True, slots=True)
+class WaitingKeys:
+    """Why keys have waiting messages."""
+
+    held: int = 0
+    """The number of keys that a failed message blocks."""
+    draining: int = 0
+    """The number of other keys whose former consumer still has messages in flight."""
+    former_consumers: tuple[str, ...] = ()
+    unowned_ranges: tuple[Range, ...] = ()
+    """The hash ranges that no consumer has, if a key waits for one of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,3 +147,9 @@ class SubscriptionStats:
     group: str = ""
     """The broadcast group that this subscription belongs to, or empty."""
     member: str = ""
+
+
+def abbreviate_names(names: Sequence[str]) -> str:
+    """Join the first three names, followed by the number of names left out."""
+    shown = ", ".join(names[:3])
+    return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.rates.rate import Limit
-from broker.topic.rates.rate_queue import RateQueue, Turn
+from broker.topic.rates.rate_queue import RateQueue, Resume
 from magnetar.runtime.clock import Clock
 from tenants.policies import TopicPolicies
 
@@ -32,17 +32,17 @@ def _subscription_limit(policies: TopicPolicies) -> Limit:
 class DispatchThrottle:
     """Applies the rate limits of a subscription, its topic and its tenant to one dispatcher.
 
-    The callback `turn` resumes dispatch when the limits allow more messages.
+    The callback `resume` continues dispatch when the limits allow more messages.
     """
 
-    __slots__ = ("_of_subscription", "_shared", "_turn", "queues")
+    __slots__ = ("_of_subscription", "_resume", "_shared", "queues")
 
     def __init__(
-        self, shared: Sequence[RateQueue], policies: TopicPolicies, clock: Clock, turn: Turn
+        self, shared: Sequence[RateQueue], policies: TopicPolicies, clock: Clock, resume: Resume
     ) -> None:
         self._shared = shared
         self._of_subscription = RateQueue(_subscription_limit(policies), clock)
-        self._turn = turn
+        self._resume = resume
         self.queues: list[RateQueue] = []
         """The rate limiters that have a limit."""
         self.follow(policies)
@@ -55,11 +55,11 @@ class DispatchThrottle:
     @property
     def held_by(self) -> Limit | None:
         """The rate limit that currently pauses the dispatcher, or None."""
-        return next((one.rate.limit for one in self.queues if self._turn in one), None)
+        return next((one.rate.limit for one in self.queues if self._resume in one), None)
 
     def admits(self) -> bool:
         """Return whether the rate limits allow dispatch now."""
-        return all(queue.admits(self._turn) for queue in self.queues)
+        return all(queue.admits(self._resume) for queue in self.queues)
 
     def affordable(self, entry: StoredEntry, messages: int) -> int:
         """Return how many messages of the entry the rate limits allow now, up to `messages`.
@@ -73,9 +73,9 @@ class DispatchThrottle:
 
     def spend(self, messages: int, size_bytes: int) -> bool:
         """Charge a delivery to every rate limit. Return False if dispatch must pause."""
-        left = [queue.spend(self._turn, messages, size_bytes) for queue in self.queues]
+        left = [queue.spend(self._resume, messages, size_bytes) for queue in self.queues]
         return all(left)
 
     def close(self) -> None:
         for queue in self.queues:
-            queue.leave(self._turn)
+            queue.leave(self._resume)

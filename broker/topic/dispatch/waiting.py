@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import IntEnum
 from heapq import heappop, heappush
 
-from broker.topic.dispatch.in_flight import Key
+from broker.api.requests import EntryKey
 from broker.topic.state.cursor import full_mask
 
 SPARE = 64
@@ -19,7 +19,7 @@ The heap is rebuilt when its size exceeds twice the number of valid items plus t
 class Wait(IntEnum):
     """The reason why messages are waiting."""
 
-    TURN = 0
+    READY = 0
     """The messages are ready for redelivery as soon as a consumer has capacity."""
     TIME = 1
     """The messages wait for their redelivery delay to end."""
@@ -59,7 +59,7 @@ class WaitingEntry:
     __slots__ = ("count", "first_ordinal", "key", "keys", "parts")
 
     def __init__(
-        self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
+        self, key: EntryKey, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> None:
         self.key = key
         self.first_ordinal = first_ordinal
@@ -68,23 +68,23 @@ class WaitingEntry:
         self.parts: list[WaitingPart] = []
 
     @property
-    def has_turn(self) -> bool:
+    def has_ready(self) -> bool:
         """Whether the entry has messages that are ready for redelivery.
 
         Key-ordered messages do not count, because `KeyOrder` decides when to send them.
         """
-        return any(part.wait is Wait.TURN and not part.ordered for part in self.parts)
+        return any(part.wait is Wait.READY and not part.ordered for part in self.parts)
 
     @property
-    def turn_ordinal(self) -> int:
+    def ready_ordinal(self) -> int:
         """The offset of the first message that is ready for redelivery.
 
-        Key-ordered messages do not count. `has_turn` must be true.
+        Key-ordered messages do not count. `has_ready` must be true.
         """
         lowest = min(
             part.mask & -part.mask
             for part in self.parts
-            if part.wait is Wait.TURN and not part.ordered
+            if part.wait is Wait.READY and not part.ordered
         )
         return self.first_ordinal + lowest.bit_length() - 1
 
@@ -93,18 +93,20 @@ class Waiting:
     """One subscription's messages that wait for delivery, redelivery or dead-lettering.
 
     The message counts are always exact. The heaps may contain stale items, which are removed
-    lazily.
+    lazily. Only `Outstanding` changes the messages. `on_released` is called when an entry's last
+    one is removed.
     """
 
-    def __init__(self) -> None:
-        self.entries: dict[Key, WaitingEntry] = {}
-        self.priorities_at: Callable[[Key], list[int]] | None = None
+    def __init__(self, on_released: Callable[[EntryKey], None]) -> None:
+        self._on_released = on_released
+        self.entries: dict[EntryKey, WaitingEntry] = {}
+        self.priorities_at: Callable[[EntryKey], list[int]] | None = None
         """If redeliveries go by priority, returns the priorities above 0 that an entry has."""
-        self._turns: list[tuple[int, Key]] = []
+        self._ready: list[tuple[int, EntryKey]] = []
         """A heap of negated priorities, each with an entry that may have such messages ready."""
-        self._turns_per_entry = 1
+        self._ranks_per_entry = 1
         self._times: list[tuple[float, int, WaitingEntry, WaitingPart]] = []
-        self._order: list[Key] = []
+        self._order: list[EntryKey] = []
         self._number = 0
         self.messages = [0] * len(Wait)
         """Message counts, indexed by `Wait`."""
@@ -118,17 +120,22 @@ class Waiting:
     def __iter__(self) -> Iterator[WaitingEntry]:
         return iter(self.entries.values())
 
-    def get(self, key: Key) -> WaitingEntry | None:
+    def get(self, key: EntryKey) -> WaitingEntry | None:
         return self.entries.get(key)
+
+    def mask_of(self, key: EntryKey, wait: Wait | None = None) -> int:
+        """Return the messages of an entry that wait, for this reason or for any."""
+        entry = self.entries.get(key)
+        return sum(one.mask for one in entry.parts if wait in (None, one.wait)) if entry else 0
 
     @property
     def delivered(self) -> int:
         """Number of waiting messages that were delivered before."""
         counts = self.messages
-        return counts[Wait.TURN] + counts[Wait.TIME] + counts[Wait.DEAD_LETTER]
+        return counts[Wait.READY] + counts[Wait.TIME] + counts[Wait.DEAD_LETTER]
 
     def entry(
-        self, key: Key, first_ordinal: int, count: int, keys: Sequence[str | None] | None
+        self, key: EntryKey, first_ordinal: int, count: int, keys: Sequence[str | None] | None
     ) -> WaitingEntry:
         """Return the `WaitingEntry` for the log entry `key`, creating it if needed.
 
@@ -181,52 +188,52 @@ class Waiting:
                 break
         else:
             entry.parts.append(part)
-        if part.wait is Wait.TURN and not part.ordered:
-            for turn in (turns := self._turns_of(entry.key)):
-                heappush(self._turns, turn)
-            self._turns_per_entry = max(self._turns_per_entry, len(turns))
-            if len(self._turns) > 2 * self._turns_per_entry * len(self.entries) + SPARE:
-                ready = (one.key for one in self if one.has_turn)
-                self._turns = sorted(turn for key in ready for turn in self._turns_of(key))
+        if part.wait is Wait.READY and not part.ordered:
+            for rank in (ranks := self._ranks_of(entry.key)):
+                heappush(self._ready, rank)
+            self._ranks_per_entry = max(self._ranks_per_entry, len(ranks))
+            if len(self._ready) > 2 * self._ranks_per_entry * len(self.entries) + SPARE:
+                ready = (one.key for one in self if one.has_ready)
+                self._ready = sorted(rank for key in ready for rank in self._ranks_of(key))
 
-    def _turns_of(self, key: Key) -> list[tuple[int, Key]]:
+    def _ranks_of(self, key: EntryKey) -> list[tuple[int, EntryKey]]:
         if self.priorities_at is None:
             return [(0, key)]
         return [(-priority, key) for priority in (*self.priorities_at(key), 0)]
 
-    # --- turns
+    # --- ready messages
 
-    def first_in_turn(self) -> WaitingEntry | None:
+    def first_ready(self) -> WaitingEntry | None:
         """Return the first entry with messages ready for redelivery, or None.
 
         Key-ordered messages do not count, because `KeyOrder` decides when to send them.
         """
-        while self._turns:
-            entry = self.entries.get(self._turns[0][1])
-            if entry is not None and entry.has_turn:
+        while self._ready:
+            entry = self.entries.get(self._ready[0][1])
+            if entry is not None and entry.has_ready:
                 return entry
-            heappop(self._turns)
+            heappop(self._ready)
         return None
 
     @property
-    def turn_priority(self) -> int:
-        """The priority for which `first_in_turn` has just returned an entry."""
-        return -self._turns[0][0]
+    def ready_priority(self) -> int:
+        """The priority for which `first_ready` has just returned an entry."""
+        return -self._ready[0][0]
 
-    def take_turn(self, entry: WaitingEntry, mask: int = -1) -> list[WaitingPart]:
+    def take_ready(self, entry: WaitingEntry, mask: int = -1) -> list[WaitingPart]:
         """Remove and return the messages in `mask` that are ready for redelivery.
 
-        `entry` must be the first in turn. Key-ordered messages stay, because `KeyOrder` decides
-        when to send them.
+        `entry` must be the result of `first_ready`. Key-ordered messages stay, because `KeyOrder`
+        decides when to send them.
         """
-        heappop(self._turns)
+        heappop(self._ready)
         taken: list[WaitingPart] = []
         for part in entry.parts:
-            if part.wait is Wait.TURN and not part.ordered and (hit := part.mask & mask):
+            if part.wait is Wait.READY and not part.ordered and (hit := part.mask & mask):
                 part.mask ^= hit
                 history = part.redelivered, part.reason
-                taken.append(WaitingPart(hit, *history, Wait.TURN, 0.0, ordered=False))
-        self.messages[Wait.TURN] -= sum(part.mask.bit_count() for part in taken)
+                taken.append(WaitingPart(hit, *history, Wait.READY, 0.0, ordered=False))
+        self.messages[Wait.READY] -= sum(part.mask.bit_count() for part in taken)
         entry.parts = [part for part in entry.parts if part.mask]
         self._drop_if_empty(entry)
         return sorted(taken, key=lambda part: part.mask & -part.mask)
@@ -237,7 +244,7 @@ class Waiting:
         Return None unless the message is waiting in its key's queue.
         """
         for part in entry.parts:
-            if part.mask & bit and part.ordered and part.wait in (Wait.TURN, Wait.KEY):
+            if part.mask & bit and part.ordered and part.wait in (Wait.READY, Wait.KEY):
                 return part
         return None
 
@@ -251,7 +258,7 @@ class Waiting:
 
     # --- delays
 
-    def end_delay(self, key: Key, mask: int) -> None:
+    def end_delay(self, key: EntryKey, mask: int) -> None:
         """Make these delayed messages due."""
         entry = self.entries.get(key)
         for part in [*entry.parts] if entry else ():
@@ -275,20 +282,20 @@ class Waiting:
             _, _, entry, part = heappop(self._times)
             messages = part.mask.bit_count()
             self.messages[Wait.TIME] -= messages
-            self.messages[Wait.TURN] += messages
+            self.messages[Wait.READY] += messages
             entry.parts.remove(part)
             found.append((entry, part.mask, part.ordered))
             self._join(
                 entry,
                 WaitingPart(
-                    part.mask, part.redelivered, part.reason, Wait.TURN, 0.0, ordered=part.ordered
+                    part.mask, part.redelivered, part.reason, Wait.READY, 0.0, ordered=part.ordered
                 ),
             )
         return found
 
     # --- settling
 
-    def settle(self, key: Key, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
+    def settle(self, key: EntryKey, mask: int) -> list[tuple[WaitingEntry, WaitingPart, int]]:
         """Remove acknowledged messages, and return them as a list of (entry, part, bitmap)."""
         entry = self.entries.get(key)
         return [] if entry is None else self._remove(entry, mask)
@@ -339,10 +346,11 @@ class Waiting:
     def _drop_if_empty(self, entry: WaitingEntry) -> None:
         if not entry.parts:
             self.entries.pop(entry.key, None)
+            self._on_released(entry.key)
 
     def clear(self) -> None:
         self.entries.clear()
-        self._turns.clear()
+        self._ready.clear()
         self._times.clear()
         self._order.clear()
         self.messages = [0] * len(Wait)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 from broker.api.requests import InitialPosition, MessagePosition
 from broker.topic.log.compacted_blocks import Earlier
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.holes import Hole
+from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from ledger.position import BEFORE_FIRST, Position
@@ -70,9 +69,9 @@ class CompactedLog:
             return None
         return self._log.cached(ledger_id, entry_id)
 
-    def cached_from(self, ledger_id: int, entry_id: int) -> Iterator[StoredEntry]:
+    def cached_from(self, ledger_id: int, entry_id: int) -> Stretch | None:
         if self.cached(ledger_id, entry_id) is None:
-            return iter(())
+            return None
         return self._log.cached_from(ledger_id, entry_id)
 
     async def _from_first(self, earlier: Earlier) -> list[CompactedEntry]:

@@ -65,6 +65,11 @@ class EpochGate:
         return mark_at(self._log.layout_marks, ordinal)
 
     @property
+    def has_mark(self) -> bool:
+        """Whether the reader will stop, or has stopped, at a mark."""
+        return self._reader.limit != NO_LIMIT
+
+    @property
     def is_waiting(self) -> bool:
         return self._task is not None
 

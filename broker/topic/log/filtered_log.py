@@ -1,13 +1,13 @@
 """Reads the log for a subscription, and skips the messages that its filter rejects.
 
 Skipped messages count as acknowledged. Filtering yields to the event loop after a fixed amount of
-work (`TURN_STEPS`), even in the middle of a batch.
+work (`PASS_STEPS`), even in the middle of a batch.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol
 
@@ -16,6 +16,7 @@ from broker.selector import AnyFilter, MessageFilter
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.priority_reader import PriorityReader
+from broker.topic.log.run import Run, Stretch
 from broker.topic.log.skipped_tags import SkippedTags
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import Cursor, full_mask
@@ -23,7 +24,7 @@ from ledger.position import Position
 from magnetar.entry import EntryView, Flag, indexes_of
 from magnetar.errors import InvalidFrame
 
-TURN_STEPS = 5_000
+PASS_STEPS = 5_000
 """The number of filter steps after which dispatch yields to the event loop.
 
 A step evaluates one value or operator for one message, or reads a few bytes of its properties. It
@@ -60,7 +61,7 @@ class FilteredLog:
         self._wake = wake
         self.filter: MessageFilter | AnyFilter | HashRanges | None = None
         self.skipped = SkippedTags()
-        self._steps = TURN_STEPS
+        self._steps = PASS_STEPS
         self._entry: StoredEntry | None = None
         self._view: EntryView | None = None
         self._index = 0
@@ -102,11 +103,9 @@ class FilteredLog:
         """The entry that waits for the filter to finish."""
         return self._entry
 
-    def begin_turn(self) -> None:
-        """Start a new round of dispatch, in which the filter may do up to `TURN_STEPS` steps of
-        work.
-        """
-        self._steps = TURN_STEPS
+    def begin_pass(self) -> None:
+        """Start a pass of dispatch, in which the filter may do up to `PASS_STEPS` steps."""
+        self._steps = PASS_STEPS
 
     def next(self) -> StoredEntry | None:
         """Return the next entry that has a matching message, or None if none is available yet."""
@@ -130,15 +129,15 @@ class FilteredLog:
             if unwanted != full_mask(entry.count):
                 return entry
 
-    def upcoming(self) -> Iterable[StoredEntry]:
-        """Like `LogReader.upcoming`, but empty if a filter or priorities choose the next entry."""
+    def upcoming(self) -> Stretch | None:
+        """Like `LogReader.upcoming`, but None if a filter or priorities choose the next entry."""
         is_plain = self.filter is None and self._entry is None and self.source is self._reader
-        return self._reader.upcoming() if is_plain else ()
+        return self._reader.upcoming() if is_plain else None
 
-    def skip(self, entries: Sequence[StoredEntry]) -> None:
-        """Advance past the first entries of `upcoming`. None of them may be compacted."""
-        self._reader.skip(entries)
-        self._end_ordinal = entries[-1].end_ordinal
+    def skip(self, run: Run, end: int) -> None:
+        """Advance past the first entries of `upcoming`."""
+        self._reader.skip(run, end)
+        self._end_ordinal = run.ordinals[end]
 
     @property
     def wanted_tags(self) -> frozenset[str]:

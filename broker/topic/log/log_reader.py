@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable
 from contextlib import nullcontext, suppress
-from itertools import takewhile
 
 from broker.settings import BrokerLimits
 from broker.topic.log.compacted_log import ReadableLog
 from broker.topic.log.holes import LOST
+from broker.topic.log.run import ENTRY_OVERHEAD_BYTES, Run, Stretch, runs_of
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.log.tail_cache import ENTRY_OVERHEAD_BYTES, memory_bytes
 from ledger.position import Position
 from magnetar.errors import CorruptRecord, MagnetarError
 from magnetar.ids import EntryId, LedgerId
@@ -50,8 +50,11 @@ class LogReader:
         self._limits = limits
         self._clock = clock
         self._wake = wake
-        self._buffer: deque[StoredEntry] = deque()
+        self._buffer: deque[Run] = deque()
+        self._place = 0
+        """The place of the next entry in the first run of the buffer."""
         self._buffered_bytes = 0
+        self._memory_bytes = 0
         self._read_ahead = log.memory.read_ahead
         self._refill_bytes = 0
         """The next read starts when the buffer falls below this size."""
@@ -104,59 +107,78 @@ class LogReader:
         """Drop what was read ahead. `next` reads it again."""
         self._unstable_ordinal = -1
         if self._buffer:
-            self._next_ordinal = self._buffer[0].first_ordinal
+            self._next_ordinal = self._buffer[0].ordinals[self._place]
+            self._buffer[0].on_derived = None
             self._read_ahead.hold(self.log.tenant, self, 0)
         if self._task is not None:
             self._task.cancel()
             self._task = None
         self._buffer.clear()
+        self._place = 0
         self._buffered_bytes = 0
 
     def next(self) -> StoredEntry | None:
         """Return the next entry and advance, or return None if the entry is not in memory."""
         if self._buffer:
-            if self._buffer[0].first_ordinal >= self.limit:
-                self._refused_ordinal = self._buffer[0].first_ordinal
+            run = self._buffer[0]
+            entry = run.entries[self._place]
+            if entry.first_ordinal >= self.limit:
+                self._refused_ordinal = entry.first_ordinal
                 return None
-            entry = self._buffer.popleft()
-            self._buffered_bytes -= len(entry.body)
-            if not self._buffer:
-                self._read_ahead.hold(self.log.tenant, self, 0)
-            if self._task is None and self._buffered_bytes < self._refill_bytes:
-                newest = self._buffer[-1] if self._buffer else entry
-                self._read_after(newest.ledger_id, newest.entry_id)
-        else:
-            cached = self.log.cached(self._ledger_id, self._entry_id + 1)
-            if cached is None:
-                if self._task is None:
-                    self._read_after(self._ledger_id, self._entry_id)
-                return None
-            if cached.first_ordinal >= min(self.limit, self.log.transactions.open_from):
-                self._refused_ordinal = cached.first_ordinal
-                return None
-            entry = cached
-        self._ledger_id, self._entry_id = entry.ledger_id, entry.entry_id
-        return entry
+            self.skip(run, self._place + 1)
+            return entry
+        cached = self.log.cached(self._ledger_id, self._entry_id + 1)
+        if cached is None:
+            if self._task is None:
+                self._read_after(self._ledger_id, self._entry_id)
+            return None
+        if cached.first_ordinal >= min(self.limit, self.log.transactions.open_from):
+            self._refused_ordinal = cached.first_ordinal
+            return None
+        self._entry_id += 1
+        return cached
 
-    def upcoming(self) -> Iterator[StoredEntry]:
-        """Yield what calls of `next` would return from memory, without advancing."""
+    def upcoming(self) -> Stretch | None:
+        """Return the plain entries of one run that `next` would return first. They may be none."""
         if self._buffer:
-            entries: Iterable[StoredEntry] = self._buffer
+            run = self._buffer[0]
+            start = self._place
+            end = len(run.entries)
             limit = self.limit
-        else:
-            entries = self.log.cached_from(self._ledger_id, self._entry_id + 1)
+        elif (cached := self.log.cached_from(self._ledger_id, self._entry_id + 1)) is not None:
+            run, start, end = cached
             limit = min(self.limit, self.log.transactions.open_from)
-        if limit >= self.log.end_ordinal:
-            return iter(entries)
-        return takewhile(lambda entry: entry.first_ordinal < limit, entries)
-
-    def skip(self, entries: Sequence[StoredEntry]) -> None:
-        """Advance past the first entries of `upcoming`."""
-        if self._buffer:
-            for _ in entries:
-                self.next()
         else:
-            self._ledger_id, self._entry_id = entries[-1].ledger_id, entries[-1].entry_id
+            return None
+        if limit < run.ordinals[end]:
+            end = bisect_left(run.ordinals, limit)
+        return run, start, min(end, run.plain_end(start))
+
+    def skip(self, run: Run, end: int) -> None:
+        """Advance to a later place in the run of the next entry."""
+        self._ledger_id = run.ledger_id
+        self._entry_id = run.entry_id + end - 1
+        if not self._buffer:
+            return
+        newest = self._buffer[-1].entries[-1]
+        self._buffered_bytes -= run.offsets[end] - run.offsets[self._place]
+        self._place = end
+        if end == len(run.entries):
+            self._buffer.popleft().on_derived = None
+            self._memory_bytes -= run.memory_bytes
+            self._place = 0
+            if not self._buffer:
+                self._count_buffer()
+        if self._task is None and self._buffered_bytes < self._refill_bytes:
+            self._read_after(newest.ledger_id, newest.entry_id)
+
+    def _count_buffer(self) -> None:
+        self._memory_bytes = sum([run.memory_bytes for run in self._buffer])
+        self._read_ahead.hold(self.log.tenant, self, self._memory_bytes)
+
+    def _count_derived(self, _run: Run, size_bytes: int) -> None:
+        self._memory_bytes += size_bytes
+        self._read_ahead.hold(self.log.tenant, self, self._memory_bytes)
 
     def _read_after(self, ledger_id: int, entry_id: int) -> None:
         after = Position(LedgerId(ledger_id), EntryId(entry_id))
@@ -193,9 +215,10 @@ class LogReader:
                     with suppress(MagnetarError):
                         after = max(after, await self.log.before_ordinal(self._given_up_below()))
         self._task = None
-        self._buffer.extend(stable := self.log.stable(found))
+        stable = self.log.stable(found)
+        self._buffer.extend(runs_of(stable, self._count_derived))
         self._buffered_bytes += sum(len(entry.body) for entry in stable)
-        self._read_ahead.hold(self.log.tenant, self, memory_bytes(self._buffer))
+        self._count_buffer()
         if len(stable) < len(found):
             self._unstable_ordinal = found[len(stable)].first_ordinal
         if stable:

@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from broker.api.requests import EntryKey
 from broker.settings import BrokerLimits
 from broker.topic.log.holes import LOST
 from broker.topic.log.log_reader import LogReader
+from broker.topic.log.run import memory_bytes
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.log.tail_cache import memory_bytes
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.state.priority_index import Key
 from ledger.position import Position
 from magnetar.entry import Flag, parse_header, parse_prefix
 from magnetar.errors import MagnetarError
@@ -72,14 +72,14 @@ class PriorityReader:
         self._limits = limits
         self._clock = clock
         self._wake = wake
-        self._start: Key = (-1, -1)
+        self._start: EntryKey = (-1, -1)
         """All entries up to this one were returned, or were acknowledged before a seek."""
-        self._after: dict[int, Key] = {}
+        self._after: dict[int, EntryKey] = {}
         """The last entry that was returned for each priority."""
         self._held_at: dict[int, int] = {}
         """For each priority, the ordinal of its next entry, if that was beyond a limit."""
-        self._buffer: dict[Key, StoredEntry] = {}
-        self._lost: set[Key] = set()
+        self._buffer: dict[EntryKey, StoredEntry] = {}
+        self._lost: set[EntryKey] = set()
         """The entries that were left to `plain`, which reports their loss or returns them whole."""
         self._task: asyncio.Task[None] | None = None
 
@@ -125,7 +125,7 @@ class PriorityReader:
         self._buffer.clear()
         self._read_ahead.hold(self._log.tenant, self, 0)
 
-    def highest(self) -> tuple[int, Key] | None:
+    def highest(self) -> tuple[int, EntryKey] | None:
         """Return the highest priority above 0 that has an entry to return, and that entry."""
         index, limit = self._index, min(self._plain.limit, self._log.transactions.open_from)
         for priority in index.priorities:
@@ -157,11 +157,11 @@ class PriorityReader:
             return entry
         return PrioritizedEntry(entry, 0)
 
-    def _read_soon(self, priority: int, key: Key) -> None:
+    def _read_soon(self, priority: int, key: EntryKey) -> None:
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._read(priority, key))
 
-    async def _read(self, priority: int, key: Key) -> None:
+    async def _read(self, priority: int, key: EntryKey) -> None:
         ledger_id, entry_id = key
         wanted = (
             n

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from broker.api.requests import EntryKey
 from ledger.position import Position
 from magnetar.entry import (
     FORMAT_VERSION,
@@ -23,6 +24,7 @@ from magnetar.receiving.picked_view import PickedView
 from metadata.offloads import EntrySummary
 
 _PULSAR = int(WireProtocol.PULSAR)
+_EXPIRES = int(Flag.EXPIRES)
 
 
 class StoredEntry:
@@ -31,7 +33,6 @@ class StoredEntry:
     """
 
     __slots__ = (
-        "_is_plain",
         "append_time_ms",
         "body",
         "count",
@@ -69,17 +70,14 @@ class StoredEntry:
         self.count = count
         self.append_time_ms = append_time_ms
         self.body = body
-        self._is_plain: bool | None = None
 
     def is_plain(self) -> bool:
         """Return whether all its messages are delivered as stored, and none expires by itself.
 
         A chunk is not plain, and neither is an encrypted batch.
         """
-        if (is_plain := self._is_plain) is None:
-            is_whole = type(self) is StoredEntry and not self.expires
-            is_plain = self._is_plain = is_whole and not (self.count == 1 and self._may_be_opaque())
-        return is_plain
+        is_whole = type(self) is StoredEntry and not batch_flags(self.body) & _EXPIRES
+        return is_whole and not (self.count == 1 and self._may_be_opaque())
 
     def _may_be_opaque(self) -> bool:
         if not self.is_extended:
@@ -91,6 +89,10 @@ class StoredEntry:
             return protocol == _PULSAR and pulsar.is_opaque(pulsar.split(memoryview(batch))[0])
         except InvalidFrame:
             return True
+
+    @property
+    def key(self) -> EntryKey:
+        return self.ledger_id, self.entry_id
 
     @property
     def position(self) -> Position:
@@ -140,7 +142,7 @@ class StoredEntry:
     @property
     def expires(self) -> bool:
         """Whether any message of the entry has its own time to live."""
-        return bool(batch_flags(self.body) & Flag.EXPIRES)
+        return bool(batch_flags(self.body) & _EXPIRES)
 
     @property
     def is_extended(self) -> bool:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -15,6 +16,7 @@ from broker.topic.log.holes import LOST, Hole, hole_at
 from broker.topic.log.log_index import LogIndex
 from broker.topic.log.memory_log import AnyLog
 from broker.topic.log.pending_entry import OwnEntry, PendingEntry
+from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import (
     AbortedEntry,
     ErasedEntry,
@@ -319,7 +321,7 @@ class TopicLog:
 
     def evict_from_cache(self) -> None:
         for info in self.managed.record.ledgers:
-            self._cache.evict_ledger(info.ledger_id, self.managed.entries_of(info))
+            self._cache.evict_ledger(info.ledger_id)
 
     def cached(self, ledger_id: int, entry_id: int) -> StoredEntry | None:
         """Return the entry if it is in the tail cache, otherwise None."""
@@ -330,12 +332,19 @@ class TopicLog:
             return None
         return self._checked(entry) if self.transactions.aborted else entry
 
-    def cached_from(self, ledger_id: int, entry_id: int) -> Iterator[StoredEntry]:
-        """Yield what `cached` returns for consecutive entries, up to the first that is missing."""
-        if self.cached(ledger_id, entry_id) is None:
-            return iter(())
-        entries = self._cache.consecutive(ledger_id, entry_id)
-        return map(self._checked, entries) if self.transactions.aborted else entries
+    def cached_from(self, ledger_id: int, entry_id: int) -> Stretch | None:
+        """Return an entry and the rest of its run, as far as `cached` returns them unchanged."""
+        if (run := self._cache.run_of(ledger_id, entry_id)) is None:
+            return None
+        start = entry_id - run.entry_id
+        end = len(run.entries)
+        first = run.ordinals[start]
+        transactions = self.transactions
+        if first < transactions.known_from or first < self.managed.record.compaction.erased_below:
+            return None
+        for aborted_from, _ in transactions.aborted.between(first, run.ordinals[-1]):
+            return run, start, max(bisect_right(run.ordinals, aborted_from) - 1, start)
+        return run, start, end
 
     def _checked(self, entry: StoredEntry) -> StoredEntry:
         return AbortedEntry(entry) if entry.first_ordinal in self.transactions.aborted else entry

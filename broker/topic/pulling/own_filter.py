@@ -118,7 +118,7 @@ class OwnFilter:
         for delivery in deliveries:
             key, mask = (delivery.ledger_id, delivery.entry_id), delivered_mask(delivery)
             mine = _matching(delivery, own)
-            theirs = _matching(delivery, self._subscription.dispatcher.reader.filter) & ~mine
+            theirs = _matching(delivery, self._members.applied_filter) & ~mine
             if mine:
                 kept.append(delivery if mine == mask else _part(delivery, mine))
             if theirs:
@@ -148,7 +148,7 @@ class OwnFilter:
     def _return_awaited(self) -> None:
         """Return the messages for which a member is waiting, since its pull may end soon."""
         for member, wanted in self._members.filters.items():
-            if self._subscription.dispatcher.sender.capacity(member) > 0:
+            if member.has_capacity:
                 self._return_matching(wanted)
 
 

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from broker.api.requests import Delivery, MessagePosition, PullRequest
+from broker.api.requests import Delivery, EntryKey, MessagePosition, PullRequest
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.pulling.own_filter import PAUSE_PER_MESSAGE_S, OwnFilter
 from broker.topic.pulling.pull_trim import (
@@ -27,8 +27,6 @@ from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from serverlib.runtime.cycles import free_when_unused
-
-Key = tuple[int, int]
 
 FULL_BACKLOG_BYTES = 1 << 62
 """The count of unsent bytes that a pull session reports to make the dispatcher stop sending."""
@@ -61,7 +59,9 @@ class PullSession:
     `leased` is called for each new lease, with the entry's key and the expiry time.
     """
 
-    def __init__(self, clock: Clock, leased: Callable[[PullSession, Key, float], None]) -> None:
+    def __init__(
+        self, clock: Clock, leased: Callable[[PullSession, EntryKey, float], None]
+    ) -> None:
         self._clock = clock
         self._leased = leased
         self._consumer: ConsumerSession | None = None
@@ -70,7 +70,7 @@ class PullSession:
         self._collected_bytes = 0
         self._max_bytes = 0
         self._arrived: asyncio.Future[None] | None = None
-        self._leases: dict[Key, list[Lease]] = {}
+        self._leases: dict[EntryKey, list[Lease]] = {}
         self._epoch = 0
         self._ended: MagnetarError | None = None
         self.own_filter: OwnFilter | None = None
@@ -85,7 +85,6 @@ class PullSession:
         """Link this pull session to the consumer session that was opened for it."""
         consumer.exact = True
         self._consumer = consumer
-        consumer.is_pulled = True
 
     def used_by(self, client: ClientInfo | None) -> None:
         """Show the client of the latest pull, because the gateway's sessions serve many."""
@@ -143,11 +142,11 @@ class PullSession:
         """Number of entries with leased messages."""
         return len(self._leases)
 
-    def holds(self, key: Key, ends_s: float) -> bool:
+    def has_lease(self, key: EntryKey, ends_s: float) -> bool:
         """Return whether this entry still has a lease that ends at `ends_s`."""
         return any(lease.ends_s == ends_s for lease in self._leases.get(key, ()))
 
-    def append_time_ms(self, key: Key) -> int:
+    def append_time_ms(self, key: EntryKey) -> int:
         """Return when an entry with leased messages was stored, or 0 for any other entry."""
         leases = self._leases.get(key)
         return leases[0].append_time_ms if leases else 0
@@ -268,7 +267,7 @@ class PullSession:
     # --- leases
 
     def _lease(
-        self, key: Key, mask: int, lease_s: float, append_time_ms: int, lease_id: int
+        self, key: EntryKey, mask: int, lease_s: float, append_time_ms: int, lease_id: int
     ) -> None:
         ends_s = self._clock.monotonic_s() + lease_s
         self._leases.setdefault(key, []).append(Lease(mask, ends_s, append_time_ms, lease_id))
@@ -300,7 +299,7 @@ class PullSession:
         if failed and reason == ABORTED_REASON:
             # For a cumulative acknowledgement, a client returns only the last message.
             last = max(failed, key=lambda one: (one.ledger_id, one.entry_id))
-            failed += self._end_leases_at(self._attached().held_through(last), lease_id)
+            failed += self._end_leases_at(self._attached().in_flight_through(last), lease_id)
         if failed:
             self._attached().negative(failed, delay_ms, reason, is_final=is_final)
 
@@ -349,7 +348,7 @@ class PullSession:
             mask = self._end_leases(key, bits_of(position), lease_id)
             self._lease(key, mask, lease_s, time_ms, lease_id)
 
-    def _end_leases(self, key: Key, mask: int, lease_id: int = 0) -> int:
+    def _end_leases(self, key: EntryKey, mask: int, lease_id: int = 0) -> int:
         """End the leases of these messages. Return a bitmap of the messages that were leased."""
         ended, kept = 0, []
         for lease in self._leases.get(key, ()):
@@ -364,7 +363,7 @@ class PullSession:
             self._leases.pop(key, None)
         return ended
 
-    def expire(self, key: Key, now_s: float) -> None:
+    def expire(self, key: EntryKey, now_s: float) -> None:
         """Redeliver the entry's messages whose lease has expired."""
         over = [lease for lease in self._leases.get(key, ()) if lease.ends_s <= now_s]
         if over and self._ended is None:
@@ -374,7 +373,7 @@ class PullSession:
             self._attached().negative(positions, reason=LEASE_OVER)
 
 
-def position_of(key: Key, mask: int) -> MessagePosition:
+def position_of(key: EntryKey, mask: int) -> MessagePosition:
     """Build a message position from an entry's key and a bitmap of its messages."""
     return MessagePosition(*key, batch_mask=mask)
 

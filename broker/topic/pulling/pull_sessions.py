@@ -10,13 +10,14 @@ from __future__ import annotations
 import asyncio
 import heapq
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import starmap
 from typing import Protocol
 
 from broker.api.requests import (
     Delivery,
+    EntryKey,
     MessagePosition,
     OnDeliveries,
     OnEnded,
@@ -30,7 +31,7 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
 from broker.topic.pulling.own_filter import OwnFilter
-from broker.topic.pulling.pull_session import Key, PullSession
+from broker.topic.pulling.pull_session import PullSession
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
@@ -108,7 +109,7 @@ class PullSessions:
         self.limits = limits or PullLimits()
         self._sessions: dict[Name, tuple[OpenConsumer, PullSession]] = {}
         self._opening: dict[Name, asyncio.Task[PullSession]] = {}
-        self._deadlines: list[tuple[float, int, PullSession, Key]] = []
+        self._deadlines: list[tuple[float, int, PullSession, EntryKey]] = []
         self._deadline_number = 0
         self._max_deadlines = MIN_DEADLINES
         self._idle_checked_s = 0.0
@@ -247,7 +248,7 @@ class PullSessions:
             finally:
                 self._host.refuse_if_closing()
 
-    async def _check_entry(self, key: Key, time_ms: int) -> None:
+    async def _check_entry(self, key: EntryKey, time_ms: int) -> None:
         try:
             await self._host.log.entry_of(MessagePosition(*key, append_time_ms=time_ms))
         except MagnetarError:
@@ -308,7 +309,7 @@ class PullSessions:
     async def _open(self, opening: OpenConsumer) -> PullSession:
         session = PullSession(self._clock, self._leased)
         consumer = await self._host.open_consumer(
-            opening, session.deliver, session.ended, session.backlog_bytes
+            replace(opening, is_pulled=True), session.deliver, session.ended, session.backlog_bytes
         )
         session.attached(consumer)
         subscription = self._host.subscription_named(opening.subscription)
@@ -328,7 +329,7 @@ class PullSessions:
 
     # --- expiry
 
-    def _leased(self, session: PullSession, key: Key, ends_s: float) -> None:
+    def _leased(self, session: PullSession, key: EntryKey, ends_s: float) -> None:
         self._deadline_number += 1
         heapq.heappush(self._deadlines, (ends_s, self._deadline_number, session, key))
         if len(self._deadlines) > self._max_deadlines:
@@ -337,7 +338,9 @@ class PullSessions:
     def _drop_settled(self) -> None:
         """Remove the deadlines of leases that ended early, to free their memory."""
         self._deadlines = [
-            deadline for deadline in self._deadlines if deadline[2].holds(deadline[3], deadline[0])
+            deadline
+            for deadline in self._deadlines
+            if deadline[2].has_lease(deadline[3], deadline[0])
         ]
         heapq.heapify(self._deadlines)
         self._max_deadlines = 2 * len(self._deadlines) + MIN_DEADLINES

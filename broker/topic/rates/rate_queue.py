@@ -1,4 +1,4 @@
-"""Shares a dispatch rate among dispatchers, which take turns."""
+"""Shares a dispatch rate among dispatchers, which are served in rotation."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ MIN_PAUSE_S: Final = 0.02
 With shorter waits, a high rate would be delivered in frames of only one message each.
 """
 
-Turn = Callable[[], None]
+Resume = Callable[[], None]
 
 
 class RateQueue:
     """A dispatch rate limit, and the queue of dispatchers that are waiting for its tokens.
 
-    Each dispatcher is represented by its `turn` callback, and is queued at most once.
+    Each dispatcher is represented by its `resume` callback, and is queued at most once.
     """
 
     __slots__ = ("_clock", "_running", "_timer", "_waiting", "rate")
@@ -29,12 +29,12 @@ class RateQueue:
     def __init__(self, limit: Limit, clock: Clock) -> None:
         self._clock = clock
         self.rate = Rate(limit, clock.monotonic_s())
-        self._waiting: dict[Turn, None] = {}
-        self._running: Turn | None = None
+        self._waiting: dict[Resume, None] = {}
+        self._running: Resume | None = None
         self._timer: asyncio.TimerHandle | None = None
 
-    def __contains__(self, turn: Turn) -> bool:
-        return turn in self._waiting
+    def __contains__(self, resume: Resume) -> bool:
+        return resume in self._waiting
 
     def follow(self, limit: Limit) -> None:
         """Change the rate limit.
@@ -44,8 +44,8 @@ class RateQueue:
         """
         if limit != self.rate.limit:
             self.rate = Rate(limit, self._clock.monotonic_s())
-            for turn in list(self._waiting):
-                self.leave(turn)
+            for resume in list(self._waiting):
+                self.leave(resume)
 
     def set_share(self, messages: float, size_bytes: float) -> None:
         """Allow only this part of the limit per second. The dispatchers stay queued."""
@@ -55,30 +55,30 @@ class RateQueue:
             self._timer = None
             self._serve_later()
 
-    def admits(self, turn: Turn) -> bool:
+    def admits(self, resume: Resume) -> bool:
         """Return whether a dispatcher may run now.
 
-        If it may not, the dispatcher's callback `turn` is queued to be called later.
+        If it may not, the dispatcher's callback `resume` is queued to be called later.
         """
-        if (turn == self._running or not self._waiting) and not self._wait_s():
+        if (resume == self._running or not self._waiting) and not self._wait_s():
             return True
-        self._join(turn)
+        self._join(resume)
         return False
 
-    def spend(self, turn: Turn, messages: int, size_bytes: int) -> bool:
+    def spend(self, resume: Resume, messages: int, size_bytes: int) -> bool:
         """Take the tokens for a delivery, and return whether the dispatcher may continue.
 
-        If the tokens are used up, the dispatcher's callback `turn` is queued to be called later.
+        If the tokens are used up, the dispatcher's callback `resume` is queued to be called later.
         """
         now_s = self._clock.monotonic_s()
         exhausted = self.rate.affordable(messages + 1, size_bytes / messages) <= messages
         self.rate.take(messages, size_bytes, now_s)
         if exhausted:
-            self._join(turn)
+            self._join(resume)
         return not exhausted
 
-    def leave(self, turn: Turn) -> None:
-        self._waiting.pop(turn, None)
+    def leave(self, resume: Resume) -> None:
+        self._waiting.pop(resume, None)
         if not self._waiting and self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -86,8 +86,8 @@ class RateQueue:
     def _wait_s(self) -> float:
         return self.rate.wait_s(1, self._clock.monotonic_s())
 
-    def _join(self, turn: Turn) -> None:
-        self._waiting[turn] = None
+    def _join(self, resume: Resume) -> None:
+        self._waiting[resume] = None
         self._serve_later()
 
     def _serve_later(self) -> None:
@@ -98,12 +98,12 @@ class RateQueue:
 
     def _serve(self) -> None:
         self._timer = None
-        # A turn that uses up the tokens joins the end of the queue, which sets the timer.
+        # A dispatcher that uses up the tokens joins the end of the queue, which sets the timer.
         try:
             while self._waiting and self._timer is None and not self._wait_s():
-                self._running = turn = next(iter(self._waiting))
-                del self._waiting[turn]
-                turn()
+                self._running = resume = next(iter(self._waiting))
+                del self._waiting[resume]
+                resume()
         finally:
             self._running = None
             self._serve_later()

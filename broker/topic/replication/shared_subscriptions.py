@@ -56,7 +56,7 @@ class SharedSubscriptions:
             return
         is_recorded = subscription.created is None or subscription.created.done()
         if is_recorded and self._replica.site.level() >= REPLICATION:
-            self._record_shared(name, subscription.start)
+            self._record_shared(name, subscription.progress.start)
 
     def _record_shared(self, name: str, start: int) -> None:
         deleted = self._state.shared.get(name)
@@ -532,7 +532,7 @@ class SharedSubscriptions:
                 entry = entries[0]
                 shift = entry.first_ordinal - first
                 inside = (mask >> shift if shift > 0 else mask << -shift) & full_mask(entry.count)
-                subscription.counts.raise_to(entry.first_ordinal, inside, count)
+                subscription.raise_count(entry.first_ordinal, inside, count)
                 mask &= ~full_mask(min(entry.end_ordinal - first, mask.bit_length()))
 
     async def _entries_from(self, ordinal: int, read: list[StoredEntry]) -> list[StoredEntry]:

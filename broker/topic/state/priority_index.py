@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from broker.api.requests import EntryKey
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import RecordFormat
 from magnetar.entry import EntryHeader, EntryView, Flag
@@ -19,9 +20,6 @@ from magnetar.runtime.network import Buffer
 KIND: Final = 96
 BYTES_PER_RECORD: Final = 64 << 10
 _NOT_ZERO: Final = re.compile(rb"[^\0]")
-
-Key = tuple[int, int]
-"""A ledger id and an entry id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +55,7 @@ class PriorityIndex:
         """The first byte that has changed since the last checkpoint, by priority and ledger."""
         self.priorities: list[int] = []
         """The priorities in use, highest first."""
-        self.last: dict[int, Key] = {}
+        self.last: dict[int, EntryKey] = {}
         """The newest entry of each priority."""
 
     def stored(self, ledger_id: int, entry_id: int, batch: Buffer, header: EntryHeader) -> None:
@@ -79,16 +77,16 @@ class PriorityIndex:
         bitmap[start] |= earlier
         self.last[priority] = record.ledger_id, 8 * len(bitmap) - 9 + bitmap[-1].bit_length()
 
-    def has(self, priority: int, key: Key) -> bool:
+    def has(self, priority: int, key: EntryKey) -> bool:
         """Return whether an entry has a message of this priority."""
         bitmap, at = self._bitmaps.get(priority, {}).get(key[0], b""), key[1] >> 3
         return at < len(bitmap) and bool(bitmap[at] >> (key[1] & 7) & 1)
 
-    def at(self, key: Key) -> list[int]:
+    def at(self, key: EntryKey) -> list[int]:
         """Return the priorities above 0 that an entry has."""
         return [priority for priority in self.priorities if self.has(priority, key)]
 
-    def next_after(self, priority: int, after: Key) -> Key | None:
+    def next_after(self, priority: int, after: EntryKey) -> EntryKey | None:
         """Return the next entry that has a message of this priority, or None."""
         bitmaps, (ledger_id, entry_id) = self._bitmaps[priority], after
         if (found := _next_bit(bitmaps.get(ledger_id, b""), entry_id + 1)) is not None:

@@ -36,7 +36,7 @@ class History:
     due_ms: int = 0
     delay_ms: int = 0
     reason: str = ""
-    holds: bool = False
+    blocks_key: bool = False
 
     def left_s(self, now_ms: int) -> float:
         """Return the remaining redelivery delay.
@@ -134,10 +134,14 @@ class RedeliveryCounts:
         """Record a failure of some messages of a log entry. `mask` is a bitmask of these messages.
 
         `history` replaces their previous history, with one exception: a message that already blocks
-        later messages with the same key (`holds`) keeps blocking them.
+        later messages with the same key (`blocks_key`) keeps blocking them.
         """
         for part, before in self.split(first_ordinal, mask):
-            self._put(first_ordinal, part, replace(history, holds=history.holds or before.holds))
+            self._put(
+                first_ordinal,
+                part,
+                replace(history, blocks_key=history.blocks_key or before.blocks_key),
+            )
         self.version += 1
         if self._recorded:
             self._changes[first_ordinal] = self._changes.get(first_ordinal, 0) | mask
@@ -156,7 +160,9 @@ class RedeliveryCounts:
         self._put(
             counted.first_ordinal,
             counted.mask,
-            History(counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.holds),
+            History(
+                counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.blocks_key
+            ),
         )
 
     def _put(self, first_ordinal: int, mask: int, history: History) -> None:
@@ -364,7 +370,7 @@ def _record(first_ordinal: int, mask: int, history: History) -> RedeliveryCount:
         history.due_ms,
         history.delay_ms,
         history.reason,
-        history.holds,
+        history.blocks_key,
     )
 
 

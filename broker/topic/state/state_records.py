@@ -139,7 +139,7 @@ class RedeliveryCount:
 
     `first_ordinal` is the offset of the entry's first message, and `mask` is a bitmask of the
     failed messages. `reason` is the cause of their last failure. The messages are due again
-    `delay_ms` after that failure, at the wall-clock time `due_ms`. If `holds` is true and the
+    `delay_ms` after that failure, at the wall-clock time `due_ms`. If `blocks_key` is true and the
     subscription's options allow blocking, the messages block later messages with the same keys.
     """
 
@@ -149,15 +149,15 @@ class RedeliveryCount:
     due_ms: int = 0
     delay_ms: int = 0
     reason: str = ""
-    holds: bool = False
+    blocks_key: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Redelivered:
     """A record of redelivery counts.
 
-    It is stored as kind FAILED if any count has `due_ms`, `reason` or `holds` set, and otherwise as
-    the more compact kind REDELIVERED.
+    It is stored as kind FAILED if any count has `due_ms`, `reason` or `blocks_key` set, and
+    otherwise as the more compact kind REDELIVERED.
     """
 
     name: str
@@ -544,7 +544,7 @@ def _write_options(record: OptionsSet) -> Writer:
 
 
 def _write_redelivered(record: Redelivered) -> Writer:
-    if any(one.due_ms or one.reason or one.holds for one in record.counts):
+    if any(one.due_ms or one.reason or one.blocks_key for one in record.counts):
         return _write_failed(record)
     out = Writer(_Kind.REDELIVERED)
     out.text(record.name)
@@ -572,7 +572,7 @@ def _write_failed(record: Redelivered) -> Writer:
     for count in record.counts:
         out.number(count.first_ordinal)
         out.bitmap(count.mask)
-        out.number(count.count << 1 | count.holds)
+        out.number(count.count << 1 | count.blocks_key)
         out.number(count.due_ms)
         out.number(count.delay_ms)
         out.number(places.get(count.reason, 0))

@@ -32,7 +32,7 @@ class Absences:
         subscription = self._subscription
         subscription.dispatcher.suspend(consumer)
         grace_ms = subscription.policies.consumer_return_ms
-        expected = bool(consumer.held) or consumer.lost_access
+        expected = consumer.has_in_flight or consumer.lost_access
         if expected and grace_ms and not subscription.dispatcher.has_untracked:
             self._timers[consumer] = asyncio.get_running_loop().call_later(
                 grace_ms / 1000, self._expire, consumer

@@ -1,12 +1,19 @@
-"""Checks whether a consumer may join a subscription."""
+"""Adds a consumer to a subscription, after checking that it may join."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from broker.api.hash_ranges import InvalidHashRanges, ranges_text
-from broker.api.requests import OpenConsumer, SubscriptionKind
+from broker.api.requests import (
+    OnDeliveries,
+    OnEnded,
+    OnEvent,
+    OpenConsumer,
+    SubscriptionKind,
+)
 from broker.settings import BrokerLimits
+from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.agreement import (
     agreed_settings,
@@ -14,13 +21,58 @@ from broker.topic.subscriptions.agreement import (
     settings_of,
     with_existing_policy,
 )
+from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from metadata.subscriptions import SubscriptionSettings
 
-if TYPE_CHECKING:
-    from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
-
 _OF_A_QUEUE = SubscriptionKind.SHARED, SubscriptionSettings()
+
+
+async def attach(
+    subscription: Subscription,
+    request: OpenConsumer,
+    *,
+    host: SubscriptionHost,
+    limits: BrokerLimits,
+    deliver: OnDeliveries,
+    ended: OnEnded,
+    backlog_bytes: Callable[[], int],
+    on_event: OnEvent,
+) -> ConsumerSession:
+    """Add a consumer, and return its session.
+
+    Raises ConsumerBusy, and the errors of `agreed_settings`.
+    """
+    positioning = subscription.positioning
+    async with positioning.lock:
+        subscription.absences.replace(request.return_token)
+        subscription.absences.refuse_if_reserved(request)
+        refuse_if_busy(subscription, request.kind, host, limits)
+        check_hash_ranges(subscription, request)
+        await subscription.store_settings(settings_after_joining(subscription, request))
+        if not subscription.consumers:
+            await positioning.choose_log(request)
+        mode = subscription.mode_for(request.kind, has_ranges=request.hash_ranges is not None)
+        await positioning.prepare_dispatch(mode)
+        refuse_if_busy(subscription, request.kind, host, limits)
+        if not subscription.consumers:
+            by_hash = request.hash_ranges is not None and not mode.ranged
+            subscription.dispatcher.filter = request.hash_ranges if by_hash else request.filter
+        subscription.kind = request.kind
+        if request.whole_entries and not (request.durable or subscription.durable):
+            subscription.is_reader = mode.single_consumer
+        session = ConsumerSession(
+            subscription=subscription,
+            request=request,
+            consumer_id=host.next_consumer_id(),
+            deliver=deliver,
+            ended=ended,
+            backlog_bytes=backlog_bytes,
+            on_event=on_event,
+            frame_bytes=limits.frame_bytes,
+        )
+        subscription.admit(session, request)
+        return session
 
 
 def refuse_if_busy(
@@ -70,20 +122,20 @@ def check_hash_ranges(subscription: Subscription, request: OpenConsumer) -> None
                 f" {subscription.name!r}; use another subscription name"
             )
         return
-    order = subscription.dispatcher.order
-    if order is None or not order.sticky or not (subscription.consumers or subscription.absences):
+    mode = subscription.dispatcher.mode
+    if not mode.sticky or not (subscription.consumers or subscription.absences):
         return
-    if (order.ranges is None) != (wanted is None):
+    if mode.ranged == (wanted is None):
         error = ConsumerBusy if subscription.consumers else ConnectionFailed
         raise error(
             f"conflicting key-shared modes: subscription {subscription.name!r} is in use"
             f" {'with' if wanted is None else 'without'} sticky hash ranges; use the same mode,"
             " close its consumers, or use another subscription name"
         )
-    if order.ranges is None or wanted is None:
+    if wanted is None:
         return
     for first, last in wanted.ranges:
-        if (owner := order.ranges.owner_within(first, last)) is not None:
+        if (owner := subscription.dispatcher.owner_of_hashes(first, last)) is not None:
             raise InvalidHashRanges(
                 f"the hash range [{first}, {last}] overlaps those of consumer {owner.name!r},"
                 f" {ranges_text(owner.hash_ranges)}; choose another range or close that consumer"

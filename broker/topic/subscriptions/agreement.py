@@ -10,32 +10,15 @@ rules.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Protocol
 
 from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
 from broker.selector import FilterSyntaxError, parse_filter
-from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.state.subscription_name import group_of
-from broker.topic.subscriptions.subscription_options import dead_letter_name, holds
+from broker.topic.subscriptions.subscription_options import dead_letter_name, failures_block_keys
+from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
-
-
-class JoinedSubscription(Protocol):
-    """The members of `Subscription` that `agreed_settings` uses."""
-
-    name: str
-    kind: SubscriptionKind
-
-    @property
-    def consumers(self) -> list[ConsumerSession]: ...
-
-    @property
-    def in_use(self) -> bool: ...
-
-    @property
-    def dead_letter_target(self) -> str: ...
 
 
 def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
@@ -72,7 +55,9 @@ def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) 
             "read_compacted needs an exclusive or failover subscription, not a"
             f" {request.kind.name.lower()} one"
         )
-    if settings.max_deliveries or holds(HoldFailedKeys(settings.hold_failed_keys), request.kind):
+    if settings.max_deliveries or failures_block_keys(
+        HoldFailedKeys(settings.hold_failed_keys), request.kind
+    ):
         raise InvalidArgument(
             "read_compacted cannot be combined with a dead-letter policy or hold_failed_keys"
         )
@@ -80,7 +65,7 @@ def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) 
 
 def agreed_settings(
     current: SubscriptionSettings,
-    subscription: JoinedSubscription,
+    subscription: SubscriptionView,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     joining: Joining,
@@ -159,7 +144,7 @@ def _with_omitted(
 
 
 def _conflict(
-    subscription: JoinedSubscription,
+    subscription: SubscriptionView,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     current: SubscriptionSettings,
@@ -169,7 +154,7 @@ def _conflict(
         return f"as {subscription.kind.name.lower()}", f"as {kind.name.lower()}"
     if (wanted.tags, wanted.expression) != (current.tags, current.expression):
         return f"with {_filter_text(current)}", f"with {_filter_text(wanted)}"
-    now = holds(HoldFailedKeys(current.hold_failed_keys), kind)
+    now = failures_block_keys(HoldFailedKeys(current.hold_failed_keys), kind)
     if wanted.hold_failed_keys == HoldFailedKeys.FIFO != current.hold_failed_keys:
         return "without FIFO delivery", "with it"
     if wanted.hold_failed_keys and now is (wanted.hold_failed_keys == HoldFailedKeys.PASS):

@@ -9,14 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Protocol
 
-from broker.topic.dispatch.expiry import Expiry, ExpiryHost
-from broker.topic.dispatch.in_flight import InFlightEntries
+from broker.topic.dispatch.expiry import Expiry
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
 from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.view import SubscriptionView
 from ledger.offload.waiting import limited_wait, short_wait
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import indexes_of
@@ -30,35 +29,21 @@ READ_ENTRIES = 1_000
 READ_BYTES = 1 << 20
 
 
-class BacklogHost(ExpiryHost, Protocol):
-    """The members of `Subscription` that `BacklogExpiry` uses."""
-
-    acknowledging: Acknowledging
-
-    @property
-    def backlog_messages(self) -> int: ...
-
-    @property
-    def awaits_compacted(self) -> bool:
-        """Whether a consumer may be about to get compacted messages, which do not expire."""
-
-    def dropping(self, below: int) -> None:
-        """Report that messages before the offset `below` are about to expire in this cluster."""
-
-
 class BacklogExpiry:
     def __init__(
         self,
-        host: BacklogHost,
+        host: SubscriptionView,
+        *,
         log: TopicLog,
         expiry: Expiry,
-        in_flight: InFlightEntries,
+        acknowledging: Acknowledging,
         clock: Clock,
     ) -> None:
         self._host = host
         self._log = log
         self._expiry = expiry
-        self._in_flight = in_flight
+        self._acknowledging = acknowledging
+        self._dispatcher = host.dispatcher
         self._clock = clock
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
@@ -78,7 +63,7 @@ class BacklogExpiry:
             self._unfinished = False
             return
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
-        waiting = host.backlog_messages - self._in_flight.messages
+        waiting = host.backlog_messages - self._dispatcher.messages_in_flight
         if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:
             return
         floor = host.cursor.floor
@@ -90,7 +75,7 @@ class BacklogExpiry:
         now_ms = self._clock.wall_ms()
         if self._quiet_until_ms is None or now_ms < self._quiet_until_ms:
             return
-        self._expiry.begin_turn()
+        self._expiry.begin_pass(self._clock.wall_ms(), self._host.policies)
         before = host.backlog_messages
         ttl_ms = host.policies.message_ttl_ms
         if ttl_ms and not host.policies.dead_letter_expired:
@@ -111,7 +96,7 @@ class BacklogExpiry:
         """
         if not self._host.backlog_messages:
             return None
-        if self._in_flight.messages or self._expiry.full:
+        if self._dispatcher.messages_in_flight or self._expiry.full:
             return 0  # a consumer may still reconnect, or the dead-letter topic is slow
         if self._host.cursor.floor != self._seen_floor:
             self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
@@ -132,7 +117,7 @@ class BacklogExpiry:
 
         Messages in flight are kept. The discarded messages are not dead-lettered.
         """
-        self._expiry.begin_turn()
+        self._expiry.begin_pass(self._clock.wall_ms(), self._host.policies)
         before = self._host.backlog_messages
         await self._expire_until(self._clock.wall_ms() - age_ms, by_ttl=False)
         self._host.wake()
@@ -169,7 +154,7 @@ class BacklogExpiry:
             end = min(end, self._log.stable_ordinal, end if released is None else released)
             if self._host.awaits_compacted:
                 return
-            at = max(at, self._host.counts.pending_below)
+            at = max(at, self._host.progress.counts.pending_below)
         if end <= at:
             return
         self._host.dropping(end)
@@ -180,18 +165,18 @@ class BacklogExpiry:
                 continue
             if first >= end:
                 break
-            self._host.acknowledging.acknowledge_range(at, first)
+            self._acknowledging.acknowledge_range(at, first)
             beside = full_mask(min(kept_end, end) - first) & ~mask
             for index in indexes_of(beside):
-                self._host.acknowledging.acknowledge_range(first + index, first + index + 1)
+                self._acknowledging.acknowledge_range(first + index, first + index + 1)
             at = max(at, min(kept_end, end))
-        self._host.acknowledging.acknowledge_range(at, end)
+        self._acknowledging.acknowledge_range(at, end)
         self._expiry.expired_messages += before - self._host.backlog_messages
 
     def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
-        kept, others = dict(self._in_flight.masks()), self._expiry.dead_lettering_masks()
+        kept, others = self._dispatcher.masks_in_flight(), self._expiry.dead_lettering_masks()
         if by_ttl:
-            pending = self._host.counts.pending.items()
+            pending = self._host.progress.counts.pending.items()
             others = chain(others, self._expiry.exhausted_masks(), pending)
         for first, mask in others:
             kept[first] = kept.get(first, 0) | mask
@@ -205,12 +190,12 @@ class BacklogExpiry:
         self._quiet_until_ms, self._unfinished = None, False
         self._lasting_messages = 0
         after = await self._log.before_ordinal(floor)
-        for turn in range(READS_PER_SCAN):
-            count = READ_ENTRIES if turn else FIRST_READ_ENTRIES
+        for reads in range(READS_PER_SCAN):
+            count = READ_ENTRIES if reads else FIRST_READ_ENTRIES
             entries = await self._log.read_stable(after, count, READ_BYTES)
             if not entries or self._host.awaits_compacted:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
-                if not (entries or self._in_flight.messages):
+                if not (entries or self._dispatcher.messages_in_flight):
                     self._lasting_messages = self._host.backlog_messages
                 break
             if ttl_ms := self._host.policies.message_ttl_ms:
@@ -218,7 +203,7 @@ class BacklogExpiry:
                 expired = (x.end_ordinal for x in entries if self._expiry.start_ms(x) <= until_ms)
                 self._host.dropping(max(expired, default=0))
             for entry in entries:
-                if not self._expire_entry(entry, self._in_flight.mask_of(entry)):
+                if not self._expire_entry(entry, self._dispatcher.mask_in_flight(entry.key)):
                     self._seen_floor = self._host.cursor.floor
                     return
             after = entries[-1].position
@@ -233,7 +218,7 @@ class BacklogExpiry:
         messages are waiting to be dead-lettered.
         """
         if not entry.present:
-            self._host.acknowledging.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
+            self._acknowledging.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
         mask = entry.present & ~self._host.cursor.mask(entry.first_ordinal, entry.count)
         if not mask:
             return True

@@ -35,16 +35,11 @@ def bounds_met(subscription: SubscriptionView) -> list[Block]:
 
     The cost does not grow with the number of consumers or messages.
     """
-    sender = subscription.dispatcher.sender
-    met = sender.bounds_met()
-    if sender.consumer_bound_met():
-        met.append(Block.CONSUMER_BOUND)
+    met = subscription.dispatcher.bounds_met()
     waits_for = subscription.blocking_limit()
     if waits_for is not None:
         met.append(waits_for)
-    if sender.has_untracked:
-        met.append(Block.TRACKING_BOUND)
-    if subscription.counts.reasons_full:
+    if subscription.progress.counts.reasons_full:
         met.append(Block.REASONS_BOUND)
     return met
 
@@ -69,14 +64,15 @@ class BoundMonitor:
         """Consumers up to this id were already asked to flush their acknowledgements."""
         self._logged_s: dict[Block, float] = {}
 
-    def check(self) -> None:
-        """Check for newly reached limits. This is called after each dispatch turn."""
+    def check(self) -> bool:
+        """Check for newly reached limits after a pass. Return whether any is reached."""
         was, self._met = self._met, bounds_met(self._subscription)
         for block in self._met:
             if block not in was:
                 self._warn(block)
         if self._met:
             self._request_acknowledgements()
+        return bool(self._met)
 
     def _request_acknowledgements(self) -> None:
         consumers = self._subscription.consumers

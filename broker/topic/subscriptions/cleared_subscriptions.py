@@ -64,8 +64,7 @@ class ClearedSubscriptions:
             for subscription, cleared in self._current():
                 if first_ordinal >= cleared.record.counted_ordinal:
                     mask = cleared.fired(first_ordinal, places)
-                    subscription.cursor.add_mask(first_ordinal, mask)
-                    subscription.acknowledging.durable_floor = subscription.cursor.floor
+                    subscription.progress.restore_mask(first_ordinal, mask)
 
     def cancelled(self, position: Position, places: Sequence[SchedulePlace]) -> None:
         for _, cleared in self._current():

@@ -10,41 +10,27 @@ cluster, whose consumers have another `max_deliveries` and still expect the mess
 from __future__ import annotations
 
 import asyncio
-from typing import Protocol
 
 from broker.settings import BrokerLimits
-from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.state.cursor import Cursor, full_mask
-from broker.topic.state.redelivery import RedeliveryCounts
+from broker.topic.state.cursor import full_mask
+from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
 READ_ENTRIES = 100
 
 
-class RecoveryHost(Protocol):
-    """The members of `Subscription` that `DeadLetterRecovery` uses."""
-
-    cursor: Cursor
-    counts: RedeliveryCounts
-
-    @property
-    def max_deliveries(self) -> int: ...
-
-
 class DeadLetterRecovery:
     def __init__(
         self,
-        host: RecoveryHost,
-        outcomes: OutcomeHandler,
+        host: SubscriptionView,
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,
     ) -> None:
         self._host = host
-        self._outcomes = outcomes
         self._log = log
         self._limits = limits
         self._clock = clock
@@ -60,7 +46,7 @@ class DeadLetterRecovery:
         Call this after the subscription's state is restored.
         """
         if self._host.max_deliveries:
-            ordinals = self._host.counts.delivered_at_least(self._host.max_deliveries)
+            ordinals = self._host.progress.counts.delivered_at_least(self._host.max_deliveries)
             if ordinals:
                 self._task = asyncio.get_running_loop().create_task(self._recover(ordinals))
 
@@ -88,13 +74,13 @@ class DeadLetterRecovery:
             except MagnetarError:  # the entries may only be unavailable
                 await self._clock.sleep(self._limits.read_retry_s)
         for entry in entries:
-            if entry.first_ordinal in self._host.counts:
+            if entry.first_ordinal in self._host.progress.counts:
                 self._dead_letter(entry)
         return max([ordinal + 1, *(entry.end_ordinal for entry in entries)])
 
     def _dead_letter(self, entry: StoredEntry) -> None:
         host, first = self._host, entry.first_ordinal
         mask = full_mask(entry.count) & ~host.cursor.mask(first, entry.count)
-        for part, history in host.counts.split(first, mask) if mask else ():
+        for part, history in host.progress.counts.split(first, mask) if mask else ():
             if 0 < host.max_deliveries <= history.count:
-                self._outcomes.dead_letter(entry, part, history.count, history.reason)
+                host.dispatcher.dead_letter(entry, part, history)

@@ -6,45 +6,40 @@ acknowledges nothing, so its client decides when to continue.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Protocol
 
 from broker.api.requests import EpochReached
-from broker.topic.dispatch.dispatcher import Dispatcher
-from broker.topic.log.epoch_gate import EpochWait, UntilReached
-from broker.topic.on_done import OnDone
+from broker.topic.log.epoch_gate import EpochGate, EpochWait, UntilReached
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import EpochPassed, StateRecord
-from broker.topic.subscriptions.acknowledging import Acknowledging
-
-
-class OrderedSubscription(Protocol):
-    """The members of `Subscription` that `EpochOrder` uses."""
-
-    name: str
-    acknowledging: Acknowledging
-    cursor: Cursor
-    delete_record: Callable[[], Awaitable[None]] | None
-    dispatcher: Dispatcher
-
-    @property
-    def topic_name(self) -> str: ...
-
-    @property
-    def durable_floor(self) -> int: ...
-
-    def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
+from broker.topic.subscriptions.progress_writer import ProgressWriter
+from broker.topic.subscriptions.view import SubscriptionView
 
 
 class EpochOrder:
     """Decides when one subscription or reader passes the marks of its partition."""
 
-    __slots__ = ("_announced", "_floor", "_gate", "_subscription", "_until_reached", "_wait")
+    __slots__ = (
+        "_announced",
+        "_floor",
+        "_gate",
+        "_subscription",
+        "_until_reached",
+        "_wait",
+        "_writer",
+    )
 
-    def __init__(self, subscription: OrderedSubscription, until_reached: UntilReached) -> None:
+    def __init__(
+        self,
+        subscription: SubscriptionView,
+        *,
+        gate: EpochGate,
+        writer: ProgressWriter,
+        until_reached: UntilReached,
+    ) -> None:
         self._subscription = subscription
-        self._gate = subscription.dispatcher.epoch_gate
+        self._gate = gate
+        self._writer = writer
         self._until_reached = until_reached
         self._wait: EpochWait | None = None
         self._announced = self._floor = 0
@@ -55,16 +50,14 @@ class EpochOrder:
         A chunked message counts where it ends, so one whose producer has died holds nothing back.
         """
         subscription, cursor = self._subscription, self._subscription.cursor
-        chunks = subscription.dispatcher.sender.chunk_tracker
-        if subscription.acknowledging.is_durable and cursor.floor in (
-            early := [*chunks.before_last()]
-        ):
+        early = subscription.dispatcher.early_chunks()
+        if self._writer.is_durable and cursor.floor in early:
             finished = Cursor(cursor.floor, cursor.gaps)
             finished.add_chunks(cursor.chunks())
             for ordinal in early:
                 finished.add_mask(ordinal, 1)
             self._floor = finished.floor
-        return max(self._floor, subscription.durable_floor)
+        return max(self._floor, subscription.progress.durable_floor)
 
     def refresh(self) -> None:
         """Apply a change of the marks, the consumers or the subscription's type."""
@@ -83,8 +76,19 @@ class EpochOrder:
         self._announced = self._floor = 0
         self._gate.set_epoch(epoch)
 
-    def check(self) -> None:
-        """Start to wait for the other partitions, if this one has finished its earlier epochs."""
+    def stop_waiting(self) -> None:
+        self._gate.close()
+
+    def check(self) -> bool:
+        """Start to wait for the other partitions, if this one has finished its earlier epochs.
+
+        Return whether a mark lies ahead.
+        """
+        if has_mark := self._gate.has_mark:
+            self._pass_mark()
+        return has_mark
+
+    def _pass_mark(self) -> None:
         subscription, gate = self._subscription, self._gate
         mark = gate.reached(with_messages=bool(subscription.name))
         if mark is None or gate.is_waiting or not subscription.dispatcher.consumers:
@@ -114,14 +118,12 @@ class EpochOrder:
 
     def _announce(self, epoch: int) -> None:
         dispatcher = self._subscription.dispatcher
-        is_sent = not (dispatcher.sender.unsent or dispatcher.reader.is_filtering)
-        if is_sent and epoch != self._announced:
+        if dispatcher.has_sent_all_read and epoch != self._announced:
             self._announced = epoch
             for consumer in dispatcher.consumers:
                 consumer.notify(EpochReached(epoch))
 
     def _passed(self) -> None:
         # The next owner then does not depend on the other partitions being available.
-        for record in self.snapshot():
-            self._subscription.write_state(record, lambda _error: None)
+        self._subscription.store(self.snapshot())
         self._subscription.dispatcher.schedule()

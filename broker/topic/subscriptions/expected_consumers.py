@@ -9,34 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Protocol
 
-from broker.api.requests import SubscriptionKind
-from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.on_done import OnDone
 from broker.topic.state.state_records import ConsumersCounted, StateRecord
-from tenants.policies import TopicPolicies
-
-
-class ExpectedConsumersHost(Protocol):
-    """The members of `Subscription` that `ExpectedConsumers` uses."""
-
-    name: str
-    kind: SubscriptionKind
-    durable: bool
-    deleted: bool
-
-    @property
-    def consumers(self) -> list[ConsumerSession]: ...
-
-    @property
-    def policies(self) -> TopicPolicies: ...
-
-    def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
+from broker.topic.subscriptions.view import SubscriptionView
 
 
 class ExpectedConsumers:
-    def __init__(self, subscription: ExpectedConsumersHost) -> None:
+    def __init__(self, subscription: SubscriptionView) -> None:
         self._subscription = subscription
         self._timers: deque[asyncio.TimerHandle] = deque()
         self._stored = ConsumersCounted(subscription.name, subscription.kind, 0)

@@ -16,19 +16,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
+from broker.api.hash_ranges import HashRanges
 from broker.api.requests import HoldFailedKeys, OpenConsumer, SubscriptionKind
 from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter, texts_of
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import OnDone
-from broker.topic.state.cursor import Cursor
-from broker.topic.state.state_records import FilterSet, StateRecord
+from broker.topic.state.state_records import FilterSet
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
-from magnetar.errors import ConnectionFailed, ConsumerBusy, MagnetarError
+from broker.topic.subscriptions.view import SubscriptionView
+from magnetar.errors import ConnectionFailed, ConsumerBusy
 from magnetar.runtime.clock import Clock
 from metadata.subscriptions import SubscriptionSettings
 
@@ -38,38 +37,21 @@ REPORT_INTERVAL_S: Final = 1.0
 _GROUP_ORDERS: Final = (HoldFailedKeys.FIFO, HoldFailedKeys.PASS)
 
 
-class MembersHost(Protocol):
-    """The members of `Subscription` that `GroupMembers` uses."""
-
-    name: str
-    kind: SubscriptionKind
-    durable: bool
-    deleted: bool
-    cursor: Cursor
-    dispatcher: Dispatcher
-    filter: SubscriptionFilter
-    expected: ExpectedConsumers
-
-    @property
-    def consumers(self) -> list[ConsumerSession]: ...
-
-    @property
-    def in_use(self) -> bool: ...
-
-    @property
-    def settings(self) -> SubscriptionSettings: ...
-
-    def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None: ...
-
-    def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
-
-
 class GroupMembers:
     """A subscription's consumers that have `OpenConsumer.is_group_member`, with their filters."""
 
     def __init__(
-        self, subscription: MembersHost, log: TopicLog, clock: Clock, idle_s: float
+        self,
+        subscription: SubscriptionView,
+        *,
+        stored_filter: SubscriptionFilter,
+        expected: ExpectedConsumers,
+        log: TopicLog,
+        clock: Clock,
+        idle_s: float,
     ) -> None:
+        self._stored_filter = stored_filter
+        self._expected = expected
         self._subscription = subscription
         self._log = log
         self._clock = clock
@@ -90,6 +72,11 @@ class GroupMembers:
     def is_mixed(self) -> bool:
         """Whether dispatch may send a message to a consumer whose filter rejects it."""
         return len(self._applied) > 1 or self._subscription.cursor.floor < self._changed_at
+
+    @property
+    def applied_filter(self) -> MessageFilter | AnyFilter | HashRanges | None:
+        """The filter by which dispatch reads."""
+        return self._subscription.dispatcher.filter
 
     def needs_report(self, session: ConsumerSession) -> bool:
         """Return whether a member must report the filters of all partitions before it pulls."""
@@ -113,9 +100,9 @@ class GroupMembers:
     def local_filters(self) -> frozenset[MessageFilter | None]:
         """Return the filters of this partition's members, including those that may return."""
         filters = {*self._counts, *self._returning_filters()}
-        if self._subscription.expected:  # the stored filter stands for theirs
+        if self._expected:  # the stored filter stands for theirs
             with suppress(FilterSyntaxError):
-                filters.add(self._subscription.filter.compiled())
+                filters.add(self._stored_filter.compiled())
         return frozenset(filters)
 
     def loaded(self) -> None:
@@ -123,9 +110,9 @@ class GroupMembers:
 
         `ExpectedConsumers` only counts, so another member could end the wait for one of them.
         """
-        if self._subscription.expected.stored_count and self._is_group():
+        if self._expected.stored_count and self._is_group():
             with suppress(FilterSyntaxError):
-                self._expect(self._subscription.filter.compiled())
+                self._expect(self._stored_filter.compiled())
 
     def expect(self, session: ConsumerSession) -> None:
         """Let the filter of a member that the broker disconnects count until it would be idle."""
@@ -207,19 +194,19 @@ class GroupMembers:
         self._applied = filters
         if len(filters) == 1:
             [only] = filters
-            subscription.dispatcher.reader.filter = only
+            subscription.dispatcher.filter = only
             self._store(only)
         else:
             union = None if None in filters else AnyFilter(filter(None, filters))
-            subscription.dispatcher.reader.filter = union
+            subscription.dispatcher.filter = union
             self._store(None)
 
     def _store(self, wanted: MessageFilter | None) -> None:
         subscription = self._subscription
         with suppress(FilterSyntaxError):
-            if subscription.filter.compiled() == wanted:
+            if self._stored_filter.compiled() == wanted:
                 return
-        subscription.filter.restore(record := FilterSet(subscription.name, *texts_of(wanted)))
+        self._stored_filter.restore(record := FilterSet(subscription.name, *texts_of(wanted)))
         if subscription.durable and not subscription.deleted:
             subscription.write_state(record, lambda _error: None)
 
@@ -227,7 +214,7 @@ class GroupMembers:
         subscription = self._subscription
         if len(subscription.consumers) > len(self.filters):
             return False
-        return not subscription.expected or self._is_group()
+        return not self._expected or self._is_group()
 
     def _is_group(self) -> bool:
         subscription = self._subscription

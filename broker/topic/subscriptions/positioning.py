@@ -4,35 +4,38 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from broker.api.requests import (
     InitialPosition,
     MessagePosition,
     OpenConsumer,
-    Repositioned,
     Withdrawn,
 )
+from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.mode import Mode
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.state.state_records import CursorReset, DelayedCleared, SeeksCounted
+from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.start import kept_from
+from broker.topic.subscriptions.view import SubscriptionView
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
-from magnetar.errors import SubscriptionNotFound
-
-if TYPE_CHECKING:
-    from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
 
 
 class Positioning:
-    """Starts one subscription's dispatch at its cursor, and moves both in a seek."""
+    """Starts one subscription's dispatch at its cursor, and finds the target of a seek."""
 
-    def __init__(self, subscription: Subscription, host: SubscriptionHost, log: TopicLog) -> None:
+    def __init__(
+        self,
+        subscription: SubscriptionView,
+        *,
+        absences: Absences,
+        consumed_log: ConsumedLog,
+        log: TopicLog,
+    ) -> None:
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
-        self._consumed_log = subscription.consumed_log
-        self._host = host
+        self._absences = absences
+        self._consumed_log = consumed_log
         self._log = log
         self.lock = asyncio.Lock()
         """Keeps seeks, joining consumers and changes of the settings from overlapping."""
@@ -52,11 +55,13 @@ class Positioning:
         if mode != self._dispatcher.mode:
             self.require_restart()
         if not self._started:
-            self._subscription.absences.clear()
+            self._absences.clear()
             self._dispatcher.change_mode(mode)
-            after = await self._consumed_log.start_for(self._subscription.cursor.floor)
-            self._dispatcher.restart(after)
-            self._started = True
+            self.restart(await self._consumed_log.start_for(self._subscription.cursor.floor))
+
+    def restart(self, after: Position) -> None:
+        self._dispatcher.restart(after)
+        self._started = True
 
     async def choose_log(self, request: OpenConsumer) -> None:
         """Switch to the log that the first consumer asks for. It needs `lock`."""
@@ -90,10 +95,9 @@ class Positioning:
             is_compacted = self._log.compacted_run is not None
             if position is None and is_compacted and not self._subscription.consumers:
                 floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
-            if not self._subscription.deleted:
-                self._host.seeking(self._subscription, floor)
+            self._subscription.seeking(floor)
             to_end = position is None and not publish_time_ms and initial is InitialPosition.LATEST
-            return await self._reset(after, floor, to_end=to_end)
+            return await self._subscription.move_to(after, floor, to_end=to_end)
 
     async def seek_ordinal(self, floor: int, *, to_end: bool = False) -> None:
         """Seek to the first stored message at or after the offset `floor`."""
@@ -102,9 +106,8 @@ class Positioning:
             run = self._log.compacted_run
             if self._subscription.consumers or run is None or floor < run.start:
                 floor = max(floor, await self._consumed_log.readable.ordinal_after(after))
-            if not self._subscription.deleted:
-                self._host.seeking(self._subscription, floor)
-            await self._reset(after, floor, to_end=to_end)
+            self._subscription.seeking(floor)
+            await self._subscription.move_to(after, floor, to_end=to_end)
 
     async def rewind(self, ordinal: int) -> None:
         """Move the cursor back to the offset `ordinal` or earlier.
@@ -113,81 +116,7 @@ class Positioning:
         """
         async with self.lock:
             floor = min(ordinal, self._subscription.cursor.floor)
-            await self._reset(await self._consumed_log.start_for(floor), floor)
-
-    async def _reset(self, after: Position, floor: int, *, to_end: bool = False) -> int:
-        subscription = self._subscription
-        if subscription.deleted:  # the record could move a new subscription of the same name
-            raise SubscriptionNotFound(
-                f"subscription {subscription.name!r} was deleted during the seek"
-            )
-        if subscription.cleared is not None and not to_end:
-            subscription.write_cleared(DelayedCleared(subscription.name))
-            subscription.cleared = None
-        subscription.epoch += 1
-        subscription.start = min(subscription.start, floor)
-        subscription.absences.expire_all()
-        self._dispatcher.paused = True
-        self._consumed_log.begin_at(floor)
-        self._dispatcher.restart(after)
-        subscription.epoch_order.set_epoch(0)
-        subscription.cursor.reset(floor)
-        floor = subscription.cursor.floor
-        subscription.counts.clear()
-        subscription.forward_plans.clear()
-        self._dispatcher.outcomes.forget_dead_lettering()
-        subscription.expiry.reset()
-        subscription.aborts.start_again()
-        subscription.acknowledging.forget_delta()
-        self._started = True
-        acknowledging = subscription.acknowledging
-        acknowledging.durable_floor = min(acknowledging.durable_floor, floor)
-        for consumer in subscription.consumers:
-            consumer.end_notified = False
-            consumer.notify(Repositioned(subscription.epoch))
-        try:
-            if subscription.durable:
-                subscription.write_state(
-                    SeeksCounted(subscription.name, subscription.epoch), lambda _error: None
-                )
-                await subscription.write(CursorReset(subscription.name, floor))
-                acknowledging.durable_floor = min(floor, subscription.cursor.floor)
-                self._host.rewound(subscription, floor)
-        finally:
-            # Resume for the other consumers even if the caller was cancelled.
-            self._dispatcher.paused = not subscription.consumers
-            self._dispatcher.schedule()
-        return subscription.epoch
-
-    def rewind_older_sdk(self) -> bool:
-        """Redeliver everything to an SDK that does not follow aborts, and return if it was done.
-
-        Only a new epoch makes it drop its queue. That would cancel pending acknowledgements and
-        dead-lettering, as a seek does, so it is not done while there are any.
-        """
-        subscription = self._subscription
-        is_busy = (
-            subscription.counts.pending
-            or subscription.is_forwarding
-            or subscription.expiry.dead_lettering_messages
-        )
-        is_older = any(
-            x.held and x.reports_begun and not x.follows_aborts for x in subscription.consumers
-        )
-        if is_busy or not is_older or subscription.absences or self._dispatcher.has_untracked:
-            return False
-        subscription.epoch += 1
-        if subscription.durable:
-            subscription.write_state(
-                SeeksCounted(subscription.name, subscription.epoch), lambda _error: None
-            )
-        for consumer in subscription.consumers:
-            self._dispatcher.outcomes.take_back_unused(consumer, {})
-            consumer.end_notified = False
-            consumer.notify(Repositioned(subscription.epoch))
-        subscription.aborts.start_again()
-        self._dispatcher.offer_all()
-        return True
+            await self._subscription.move_to(await self._consumed_log.start_for(floor), floor)
 
     async def withdraw_below(self, ordinal: int) -> None:
         """Ask consumers to drop their prefetched messages before the offset `ordinal`.

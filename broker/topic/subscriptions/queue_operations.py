@@ -7,7 +7,6 @@ from typing import Final
 
 from broker.api.requests import MessagePosition
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.waiting import Wait
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable
@@ -36,14 +35,13 @@ class QueueOperations:
     @property
     def ready_messages(self) -> int:
         """The size of the backlog, without the messages in flight or being dead-lettered."""
-        taken = self._dispatcher.in_flight.messages
-        taken += self._dispatcher.waiting.messages[Wait.DEAD_LETTER]
+        taken = self._dispatcher.messages_in_flight + self._dispatcher.exhausted_messages
         taken += self._subscription.expiry.dead_lettering_messages
         return max(self._subscription.backlog_messages - taken, 0)
 
     def in_flight_masks(self) -> dict[int, int]:
         """Return bitmaps of the messages in flight, by the first ordinal of their entry."""
-        return self._dispatcher.in_flight.masks()
+        return self._dispatcher.masks_in_flight()
 
     def first_ready(self) -> int:
         """Return an ordinal before which no message is ready."""
@@ -51,8 +49,7 @@ class QueueOperations:
         if self._head_restarts != dispatcher.restarts:
             self._head = 0
             self._head_restarts = dispatcher.restarts
-        returned = [entry.first_ordinal for entry in dispatcher.waiting.entries.values()]
-        returned += [piece.ordinal for piece in dispatcher.sender.redeliveries]
+        returned = dispatcher.returned_ordinals()
         return max(min([self._head, *returned]), self._subscription.cursor.floor)
 
     def note_first_ready(self, ordinal: int) -> None:
@@ -64,11 +61,11 @@ class QueueOperations:
     @property
     def capacity(self) -> int:
         """The number of messages that all consumers together may get now."""
-        return sum(map(self._dispatcher.sender.capacity, self._dispatcher.consumers))
+        return sum(map(self._dispatcher.capacity_of, self._dispatcher.consumers))
 
     def serve_last(self, session: ConsumerSession) -> None:
         """Move a consumer to the end of the round-robin order."""
-        self._dispatcher.sender.picker.served(session)
+        self._dispatcher.serve_last(session)
 
     async def take_one(
         self, session: ConsumerSession, *, timeout_s: float, offloaded_s: float
@@ -84,21 +81,21 @@ class QueueOperations:
         deadline_s = self._clock.monotonic_s() + timeout_s
         session.add_permits(1)
         try:
-            await yield_to_loop()  # the turn for this permit usually delivers the message
+            await yield_to_loop()  # the pass for this permit usually delivers the message
             while self._expects_delivery(session):
                 left_s = deadline_s - self._clock.monotonic_s()
                 if left_s > 0:
-                    await self._wait_for_progress(left_s)
+                    await self._wait_for_activity(left_s)
                 elif not self._waits_for_log():
-                    await yield_to_loop()  # a read may just have ended, and scheduled a turn
+                    await yield_to_loop()  # a read may just have ended, and scheduled a pass
                     if not self._waits_for_log():
                         return
                 elif left_s + offloaded_s > 0:
-                    await self._wait_for_progress(left_s + offloaded_s)
+                    await self._wait_for_activity(left_s + offloaded_s)
                 elif self._log.offloaded_until_ms(self._subscription.cursor.floor):
                     raise StoreUnavailable("the object store has not returned the oldest messages")
                 else:
-                    await self._wait_for_progress(offloaded_s)  # they may be offloaded meanwhile
+                    await self._wait_for_activity(offloaded_s)  # they may be offloaded meanwhile
         finally:
             session.revoke_permits()
 
@@ -110,11 +107,11 @@ class QueueOperations:
     def _waits_for_log(self) -> bool:
         return bool(self._dispatcher.problem) or self._dispatcher.is_reading
 
-    async def _wait_for_progress(self, timeout_s: float) -> None:
-        progress = self._dispatcher.progress
-        timer = asyncio.get_running_loop().call_later(max(timeout_s, MIN_WAIT_S), progress.wake)
+    async def _wait_for_activity(self, timeout_s: float) -> None:
+        activity = self._dispatcher.activity
+        timer = asyncio.get_running_loop().call_later(max(timeout_s, MIN_WAIT_S), activity.wake)
         try:
-            await progress.wait()
+            await activity.wait()
         finally:
             timer.cancel()
 
@@ -122,7 +119,7 @@ class QueueOperations:
 
     def return_unused(self, session: ConsumerSession, position: MessagePosition) -> None:
         """Redeliver messages that no client has seen, before any later redeliveries."""
-        self._dispatcher.sender.put_back_redeliveries()
+        self._dispatcher.put_back_redeliveries()
         session.give_back([position])
 
     async def reject(
@@ -138,8 +135,7 @@ class QueueOperations:
             return
         if session is not None:
             session.give_back([position])
-        sent = self._dispatcher.in_flight.get((entry.ledger_id, entry.entry_id))
-        of_others = sum(part.mask for part in sent.parts) if sent else 0
+        of_others = self._dispatcher.mask_in_flight(entry.key)
         acknowledged = subscription.cursor.mask(entry.first_ordinal, entry.count)
         subscription.expiry.discard(entry, position.batch_mask & ~of_others & ~acknowledged, reason)
 
@@ -149,14 +145,13 @@ class QueueOperations:
         Repeating the call is safe. Read errors propagate.
         """
         subscription = self._subscription
-        outcomes = self._dispatcher.outcomes
         key = (position.ledger_id, position.entry_id)
         mask = position.batch_mask
-        if self._dispatcher.has_untracked or not mask & ~outcomes.tracked_mask(key):
+        if self._dispatcher.has_untracked or not mask & ~self._dispatcher.tracked_mask(key):
             return
         entry = await subscription.acknowledging.entry_of(position)
         if entry is not None and position.epoch == subscription.epoch:
             mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
-            mask &= ~outcomes.tracked_mask(key)
+            mask &= ~self._dispatcher.tracked_mask(key)
             if mask:
-                subscription.counts.raise_to(entry.first_ordinal, mask, count)
+                subscription.raise_count(entry.first_ordinal, mask, count)

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from broker.api.requests import MessagePosition
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.outcomes import ABORTED, Failure
+from broker.topic.dispatch.failure import ABORTED, Failure
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.redelivery import History
 from broker.topic.state.transaction_records import PendingEntry
+from broker.topic.subscriptions.aborts import Aborts
+from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.progress_writer import ProgressWriter
+from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import EntryUnknown, InvalidArgument, MagnetarError, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop
-
-if TYPE_CHECKING:
-    from broker.topic.subscriptions.subscription import Subscription
 
 
 class Redelivering:
@@ -26,10 +26,21 @@ class Redelivering:
     Its tasks run in `Acknowledging`, because cumulative acknowledgements wait for some of them.
     """
 
-    def __init__(self, subscription: Subscription, limits: BrokerLimits, clock: Clock) -> None:
-        self._subscription = subscription
+    def __init__(
+        self,
+        subscription: SubscriptionView,
+        *,
+        acknowledging: Acknowledging,
+        aborts: Aborts,
+        writer: ProgressWriter,
+        limits: BrokerLimits,
+        clock: Clock,
+    ) -> None:
+        self._progress = subscription.progress
         self._dispatcher = subscription.dispatcher
-        self._acknowledging = subscription.acknowledging
+        self._acknowledging = acknowledging
+        self._aborts = aborts
+        self._writer = writer
         self._limits = limits
         self._clock = clock
 
@@ -61,17 +72,15 @@ class Redelivering:
         lost = []
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            sent = self._dispatcher.in_flight.get(key)
-            if sent is not None:
+            span = self._dispatcher.span_of(key)
+            if span is not None and self._dispatcher.mask_in_flight(key):
                 with suppress(InvalidArgument):  # negative acknowledgements get no response
-                    self._dispatcher.outcomes.take_back(
-                        session, key, position.mask_of(sent.count), failure
-                    )
+                    self._dispatcher.take_back(session, key, position.mask_of(span[1]), failure)
             elif self._dispatcher.has_untracked:
                 lost.append(position)
         if lost:
             self._acknowledging.spawn(self._take_back_untracked(lost, failure))
-        self._acknowledging.schedule_flush()
+        self._writer.write_soon()
         self._dispatcher.offer(session)
 
     async def _take_back_untracked(
@@ -90,13 +99,13 @@ class Redelivering:
                 mask = position.mask_of(entry.count)
             except InvalidArgument:
                 continue
-            mask &= ~self._subscription.cursor.mask(entry.first_ordinal, entry.count)
-            mask &= ~self._dispatcher.outcomes.tracked_mask((entry.ledger_id, entry.entry_id))
+            mask &= ~self._progress.cursor.mask(entry.first_ordinal, entry.count)
+            mask &= ~self._dispatcher.tracked_mask((entry.ledger_id, entry.entry_id))
             for part, before in (
-                self._subscription.counts.split(entry.first_ordinal, mask) if mask else ()
+                self._progress.counts.split(entry.first_ordinal, mask) if mask else ()
             ):
-                self._dispatcher.outcomes.take_back_untracked(entry, part, before, failure)
-        self._acknowledging.schedule_flush()
+                self._dispatcher.take_back_untracked(entry, part, before, failure)
+        self._writer.write_soon()
         self._dispatcher.schedule()
 
     async def _returned_entry(
@@ -119,17 +128,15 @@ class Redelivering:
 
     def release_pending(self, entries: Sequence[PendingEntry], floor: int) -> None:
         """Redeliver what an aborted transaction had acknowledged, cumulatively below `floor`."""
-        subscription = self._subscription
-        outcomes = self._dispatcher.outcomes
         for one in entries:
             key = one.ledger_id, one.entry_id
-            outcomes.release_pending(key, one.mask)
-            if self._dispatcher.has_untracked and outcomes.span_of(key) is None:
-                for part, before in subscription.counts.split(one.first_ordinal, one.mask):
+            self._dispatcher.release_pending(key, one.mask)
+            if self._dispatcher.has_untracked and self._dispatcher.span_of(key) is None:
+                for part, before in self._progress.counts.split(one.first_ordinal, one.mask):
                     failed = History(before.count + 1, reason=ABORTED.reason)
-                    subscription.counts.set(one.first_ordinal, part, failed)
-        subscription.aborts.redelivering(entries, floor)
-        self._acknowledging.schedule_flush()
+                    self._progress.fail(one.first_ordinal, part, failed)
+        self._aborts.redelivering(entries, floor)
+        self._writer.write_soon()
 
     def _return_aborted(
         self, session: ConsumerSession, positions: Sequence[MessagePosition], failure: Failure
@@ -138,33 +145,32 @@ class Redelivering:
         entries, unknown = [], []
         for position in positions:
             key = position.ledger_id, position.entry_id
-            if (span := self._dispatcher.outcomes.span_of(key)) is None:
+            if (span := self._dispatcher.span_of(key)) is None:
                 unknown.append(position)
                 continue
             with suppress(InvalidArgument):  # negative acknowledgements get no response
                 entries.append(PendingEntry(*key, *span, position.mask_of(span[1])))
-                self._dispatcher.outcomes.take_back(session, key, entries[-1].mask, failure)
+                self._dispatcher.take_back(session, key, entries[-1].mask, failure)
         if unknown and self._dispatcher.mode.cumulative:
             unknown = unknown[: self._limits.acknowledge_positions]
             self._acknowledging.spawn_return(self._return_untracked(entries, unknown, failure))
         if entries:
-            self._subscription.aborts.redelivering(entries)
-        self._acknowledging.schedule_flush()
+            self._aborts.redelivering(entries)
+        self._writer.write_soon()
         self._dispatcher.offer_all()
 
     async def _return_untracked(
         self, known: Sequence[PendingEntry], positions: Sequence[MessagePosition], failure: Failure
     ) -> None:
-        subscription = self._subscription
-        epoch, entries = subscription.epoch, []
+        epoch, entries = self._progress.epoch, []
         for position in positions:
-            entry = await self._returned_entry(position, lambda: epoch == subscription.epoch)
+            entry = await self._returned_entry(position, lambda: epoch == self._progress.epoch)
             if entry is not None:
                 span = entry.first_ordinal, entry.count
                 with suppress(InvalidArgument):
-                    if mask := position.mask_of(entry.count) & ~subscription.cursor.mask(*span):
+                    if mask := position.mask_of(entry.count) & ~self._progress.cursor.mask(*span):
                         entries.append(PendingEntry(entry.ledger_id, entry.entry_id, *span, mask))
         if self._dispatcher.has_untracked:
             await self._take_back_untracked(positions, failure)
-        if entries and epoch == subscription.epoch:
-            subscription.aborts.redelivering([*known, *entries])
+        if entries and epoch == self._progress.epoch:
+            self._aborts.redelivering([*known, *entries])

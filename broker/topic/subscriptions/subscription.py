@@ -1,7 +1,7 @@
 """A subscription: its cursor, its consumers, and their common settings.
 
-`acknowledging` makes acknowledgements durable, and `broker.topic.dispatch` delivers messages. The
-log is trimmed only up to the first message that is not durably acknowledged.
+Its `Progress` has what is acknowledged, and its `Dispatcher` has what is outstanding. Features and
+administration change both only through this class.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from typing import NamedTuple, Protocol
 
 from broker.api.requests import (
     ConsumerEvent,
+    EntryKey,
+    HeldUp,
     HoldFailedKeys,
     InitialPosition,
     Joining,
     MessagePosition,
-    OnDeliveries,
-    OnEnded,
-    OnEvent,
     OpenConsumer,
+    Repositioned,
     SubscriptionKind,
 )
 from broker.settings import BrokerLimits
@@ -29,20 +29,19 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dead_letter_port import DeadLetters
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.expiry import Expiry
+from broker.topic.dispatch.failure import Failure
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.mode import Mode
-from broker.topic.dispatch.outcomes import Failure
-from broker.topic.dispatch.subscription_stats import Block
-from broker.topic.dispatch.waiting import Wait
-from broker.topic.log.epoch_gate import EpochWait
+from broker.topic.dispatch.subscription_stats import Block, DispatchCounts
+from broker.topic.log.epoch_gate import EpochGate, EpochWait
+from broker.topic.log.log_reader import LogReader
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
+from broker.topic.rates.rate import Limit
 from broker.topic.rates.rate_queue import RateQueue
-from broker.topic.state.cursor import Cursor
-from broker.topic.state.encrypted_batches import PartlyAcknowledged
-from broker.topic.state.redelivery import RedeliveryCounts, records_of
+from broker.topic.state.progress import Progress, ProgressRecord
 from broker.topic.state.state_records import (
     Acknowledged,
     ConsumersCounted,
@@ -51,24 +50,15 @@ from broker.topic.state.state_records import (
     EpochPassed,
     FilterSet,
     ForwardPlanned,
-    InputsAborted,
     OptionsSet,
     PropertiesSet,
-    Redelivered,
-    SeeksCounted,
     StateRecord,
     SubscriptionCreated,
-    Suspected,
 )
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.acknowledging import Acknowledging
-from broker.topic.subscriptions.admission import (
-    check_hash_ranges,
-    refuse_if_busy,
-    settings_after_joining,
-)
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog_expiry import BacklogExpiry
 from broker.topic.subscriptions.bounds import BoundMonitor
@@ -77,19 +67,33 @@ from broker.topic.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
 from broker.topic.subscriptions.group_members import GroupMembers
+from broker.topic.subscriptions.pending import PendingAcknowledgements
 from broker.topic.subscriptions.positioning import Positioning
+from broker.topic.subscriptions.progress_writer import ProgressWriter
 from broker.topic.subscriptions.redelivering import Redelivering
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
-from broker.topic.subscriptions.subscription_options import SubscriptionOptions, holds
+from broker.topic.subscriptions.subscription_options import SubscriptionOptions, failures_block_keys
+from ledger.position import Position
+from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import default_dead_letter_topic
-from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument, MagnetarError
+from magnetar.errors import (
+    ConnectionFailed,
+    ConsumerBusy,
+    InvalidArgument,
+    MagnetarError,
+    SubscriptionNotFound,
+)
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
+
+SettingsRecord = (
+    ConsumersCounted | EpochPassed | FilterSet | ForwardPlanned | OptionsSet | PropertiesSet
+)
 
 
 class SubscriptionHost(Protocol):
@@ -190,40 +194,16 @@ class Subscription:
         self.is_reader = not name
         """Also true for Pulsar's readers, whose subscriptions have a name."""
         self.created_ms = created_ms
-        self.cursor = Cursor(floor, log.gaps)
-        self.start = floor
-        """The message offset at which the subscription started.
-
-        The cursor treats earlier messages as acknowledged, although they may never have been
-        delivered. If the true start is unknown, this is a later offset.
-        """
-        self.counts = RedeliveryCounts(recorded=durable)
-        self.epoch = 0
+        owner_epoch = log.epoch if log.managed.persistent else 0
+        self.progress = Progress(name, floor, log.gaps, durable=durable, owner_epoch=owner_epoch)
+        self.cursor = self.progress.cursor
+        self.counts = self.progress.counts
         self.cleared: Cleared | None = None
         self.filter = SubscriptionFilter(self)
         self.options = SubscriptionOptions(self)
-        self.expiry = Expiry(self, clock)
+        self.expiry = Expiry(self)
         self._partition = TopicName.parse(host.name).partition
-        self.dispatcher: Dispatcher = Dispatcher(
-            self, log, limits, clock, self._mode(kind), host.dispatch_rates, tracked=bool(name)
-        )
-        self.backlog_expiry = BacklogExpiry(
-            self, log, self.expiry, self.dispatcher.in_flight, clock
-        )
-        self.acknowledging: Acknowledging = Acknowledging(
-            self, self.dispatcher.outcomes, log, limits, clock, self.cursor.floor, level=host.level
-        )
-        self.redelivering = Redelivering(self, limits, clock)
-        self.positioning = Positioning(self, host, log)
-        self._bound_monitor = BoundMonitor(self, clock)
-        self.dead_letter_recovery = DeadLetterRecovery(
-            self, self.dispatcher.outcomes, log, limits, clock
-        )
-        self.epoch_order = EpochOrder(self, host.until_reached)
-        self.aborts = Aborts(self, log.epoch if log.managed.persistent else 0)
-        self.absences = Absences(self)
-        self.expected = ExpectedConsumers(self)
-        self.group_members = GroupMembers(self, log, clock, limits.pull.idle_s)
+        self._create_parts(clock)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """A function that deletes the subscription from the metadata store.
 
@@ -249,8 +229,76 @@ class Subscription:
         self.created: asyncio.Future[None] | None = None
         """Completes once a new durable subscription is stored. Await it before the first use."""
 
-    def _mode(self, kind: SubscriptionKind, *, has_ranges: bool = False) -> Mode:
-        hold = holds(self.options.hold, kind) and bool(self.name)
+    def _create_parts(self, clock: Clock) -> None:
+        log = self._log
+        limits = self._limits
+        reader = LogReader(
+            log, limits, clock, self.wake, lambda: self.cursor.floor, self._notify_held_up
+        )
+        self.dispatcher: Dispatcher[ConsumerSession] = Dispatcher(
+            host=self,
+            log=log,
+            reader=reader,
+            expiry=self.expiry,
+            mode=self.mode_for(self.kind),
+            shared_rates=self._host.dispatch_rates,
+            limits=limits,
+            clock=clock,
+        )
+        """Only the modules of this package and the consumers' sessions use it."""
+        self.consumers = self.dispatcher.consumers
+        self.traffic = self.dispatcher.traffic
+        self._writer = writer = ProgressWriter(self, limits, clock)
+        self._aborts = aborts = Aborts(self)
+        self.acknowledging = acknowledging = Acknowledging(
+            self,
+            aborts=aborts,
+            writer=writer,
+            log=log,
+            limits=limits,
+            clock=clock,
+            level=self._host.level,
+        )
+        self._redelivering = Redelivering(
+            self,
+            acknowledging=acknowledging,
+            aborts=aborts,
+            writer=writer,
+            limits=limits,
+            clock=clock,
+        )
+        self.backlog_expiry = BacklogExpiry(
+            self, log=log, expiry=self.expiry, acknowledging=acknowledging, clock=clock
+        )
+        self.absences = Absences(self)
+        self.pending = PendingAcknowledgements(
+            self,
+            acknowledging=acknowledging,
+            redelivering=self._redelivering,
+            aborts=aborts,
+            absences=self.absences,
+            expiry=self.expiry,
+        )
+        self.positioning = Positioning(
+            self, absences=self.absences, consumed_log=self.consumed_log, log=log
+        )
+        self._bound_monitor = BoundMonitor(self, clock)
+        self.dead_letter_recovery = DeadLetterRecovery(self, log, limits, clock)
+        self.epoch_order = EpochOrder(
+            self, gate=EpochGate(log, reader), writer=writer, until_reached=self._host.until_reached
+        )
+        self.expected = ExpectedConsumers(self)
+        self.group_members = GroupMembers(
+            self,
+            stored_filter=self.filter,
+            expected=self.expected,
+            log=log,
+            clock=clock,
+            idle_s=limits.pull.idle_s,
+        )
+
+    def mode_for(self, kind: SubscriptionKind, *, has_ranges: bool = False) -> Mode:
+        hold = failures_block_keys(self.options.hold, kind) and bool(self.name)
         has_no_order = kind is SubscriptionKind.SHARED and not hold
         prioritized = has_no_order and self.policies.priority_dispatch
         fifo = hold and kind is SubscriptionKind.SHARED and self.options.hold is HoldFailedKeys.FIFO
@@ -270,10 +318,6 @@ class Subscription:
     def member(self) -> str:
         """The member's name within its broadcast group, or empty."""
         return member_of(self.name)
-
-    @property
-    def consumers(self) -> list[ConsumerSession]:
-        return self.dispatcher.consumers
 
     @property
     def in_use(self) -> bool:
@@ -310,7 +354,12 @@ class Subscription:
     @property
     def durable_floor(self) -> int:
         """The offset before which all messages are durably acknowledged."""
-        return self.acknowledging.durable_floor
+        return self.progress.durable_floor
+
+    @property
+    def epoch(self) -> int:
+        """A number that grows with each seek."""
+        return self.progress.epoch
 
     @property
     def backlog_messages(self) -> int:
@@ -337,7 +386,8 @@ class Subscription:
 
     @property
     def policies(self) -> TopicPolicies:
-        return (self.overrides or self._host).policies
+        overrides = self.current_overrides
+        return self._host.policies if overrides is None else overrides().policies
 
     @property
     def is_queue(self) -> bool:
@@ -354,7 +404,7 @@ class Subscription:
         return bool(
             self.forward_plans
             or self.dead_letter_recovery.running
-            or self.dispatcher.waiting.messages[Wait.DEAD_LETTER]
+            or self.dispatcher.exhausted_messages
         )
 
     @property
@@ -365,17 +415,32 @@ class Subscription:
     # --- dispatch
 
     def wake(self) -> None:
-        """Schedule a dispatch turn."""
+        """Schedule a pass of dispatch."""
         self.dispatcher.schedule()
+
+    def offer_new_entries(self) -> None:
+        """Run a pass of dispatch now."""
+        self.dispatcher.dispatch()
+
+    def pause(self) -> None:
+        """Stop dispatch, because the topic is closing."""
+        self.dispatcher.pause()
+
+    async def skip_erased(self) -> None:
+        """Keep the messages that compaction has erased from being sent out of a cache or queue."""
+        await self.dispatcher.skip_erased()
+
+    def _notify_held_up(self, reason: str) -> None:
+        for consumer in self.consumers:
+            consumer.notify(HeldUp(reason))
 
     def policies_changed(self) -> None:
         """Apply the topic's new time to live, rates and limits."""
-        if self._mode(self.kind).prioritized != self.dispatcher.mode.prioritized:
+        if self.mode_for(self.kind).prioritized != self.dispatcher.mode.prioritized:
             for consumer in list(self.consumers):
                 self.disconnect(consumer, ConnectionFailed("the policy priority_dispatch changed"))
         self.backlog_expiry.changed()
-        self.dispatcher.throttle.follow(self.policies)
-        self.dispatcher.offer_all()
+        self.dispatcher.follow_policies()
 
     @property
     def overrides(self) -> QueueOverrides | None:
@@ -401,7 +466,7 @@ class Subscription:
         """
         self._recalled = True
         for consumer in self.consumers:
-            if consumer.held:
+            if consumer.has_in_flight:
                 consumer.notify(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
                 consumer.notify(ConsumerEvent.STANDS_BY)
 
@@ -419,68 +484,57 @@ class Subscription:
         """Return the limit that pauses all dispatch, if any."""
         if self.expiry.full:
             return Block.DEAD_LETTER_BOUND
-        return Block.STATE_NOT_DURABLE if self.acknowledging.stalled else None
+        return Block.STATE_NOT_DURABLE if self._writer.is_stalled else None
 
-    def turn_ended(self) -> None:
-        """Check the limits after a dispatch turn, and announce the end of a terminated topic."""
-        self._bound_monitor.check()
-        self.epoch_order.check()
-        if self._host.terminated:
+    def pass_ended(self) -> bool:
+        """Check the limits and marks after a pass, and announce the end of a terminated topic."""
+        is_at_bound = self._bound_monitor.check()
+        has_mark = self.epoch_order.check()
+        if is_terminated := self._host.terminated:
             self.dispatcher.announce_end()
+        return is_at_bound or has_mark or is_terminated
+
+    # --- what is outstanding
+
+    @property
+    def messages_in_flight(self) -> int:
+        return self.dispatcher.messages_in_flight
+
+    @property
+    def read_problem(self) -> str | None:
+        """The error that currently makes reads of the log fail, or None."""
+        return self.dispatcher.problem
+
+    @property
+    def throttled_by(self) -> Limit | None:
+        """The rate limit that currently delays delivery, or None."""
+        return self.dispatcher.throttled_by
+
+    def dispatch_counts(self) -> DispatchCounts:
+        return self.dispatcher.counts()
+
+    def skipped_tags(self) -> tuple[SkippedTag, ...]:
+        """Return the tags of the messages that the filter has rejected."""
+        return self.dispatcher.skipped_tags()
+
+    def consumer_with(self, key: EntryKey, index: int) -> str | None:
+        """Return the name of the consumer to which a message is in flight, or None."""
+        return next((one.name for one in self.dispatcher.consumers_of(key, 1 << index)), None)
+
+    def exhausted_mask(self, key: EntryKey) -> int:
+        """Return the messages of an entry that have no deliveries left."""
+        return self.dispatcher.exhausted_mask(key)
 
     # --- consumers
 
-    async def attach(
-        self,
-        request: OpenConsumer,
-        deliver: OnDeliveries,
-        ended: OnEnded,
-        backlog_bytes: Callable[[], int],
-        on_event: OnEvent,
-    ) -> ConsumerSession:
-        """Add a consumer, and return its session.
-
-        Raises ConsumerBusy, and the errors of `agreed_settings`.
-        """
-        async with self.positioning.lock:
-            self.absences.replace(request.return_token)
-            self.absences.refuse_if_reserved(request)
-            refuse_if_busy(self, request.kind, self._host, self._limits)
-            check_hash_ranges(self, request)
-            settings = settings_after_joining(self, request)
-            await self._store_settings(settings)
-            if not self.consumers:
-                await self.positioning.choose_log(request)
-            mode = self._mode(request.kind, has_ranges=request.hash_ranges is not None)
-            await self.positioning.prepare_dispatch(mode)
-            refuse_if_busy(self, request.kind, self._host, self._limits)
-            if not self.consumers:
-                self.dispatcher.reader.filter = request.filter
-                if request.hash_ranges is not None and not mode.ranged:
-                    self.dispatcher.reader.filter = request.hash_ranges
-            self.kind = request.kind
-            if request.whole_entries and not (request.durable or self.durable):
-                self.is_reader = mode.single_consumer
-            session = ConsumerSession(
-                subscription=self,
-                request=request,
-                consumer_id=self._host.next_consumer_id(),
-                deliver=deliver,
-                ended=ended,
-                backlog_bytes=backlog_bytes,
-                on_event=on_event,
-                frame_bytes=self._limits.frame_bytes,
-            )
-            self._admit(session, request)
-            return session
-
-    def _admit(self, session: ConsumerSession, request: OpenConsumer) -> None:
+    def admit(self, session: ConsumerSession, request: OpenConsumer) -> None:
+        """Add a consumer that has passed the checks of `admission`."""
         self.absences.admit(session, request, self._log.load_id)
         # Pulsar's clients do not say whether they reconnect.
         is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)
         is_alone = len(self.consumers) == 1 and not (self.absences or self.expected)
         if is_new and is_alone and not request.return_token:
-            self.aborts.start_again()
+            self._aborts.start_again()
         self.epoch_order.refresh()
         self.read_epoch(request.layout_epoch)
         if request.joining is Joining.RECONNECTING:
@@ -502,7 +556,7 @@ class Subscription:
                 except ConsumerBusy as error:
                     is_member = consumer in self.group_members.filters  # it can join again
                     self.disconnect(consumer, ConnectionFailed(str(error)) if is_member else error)
-            await self._store_settings(settings)
+            await self.store_settings(settings)
 
     def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]:
         """Apply these settings in memory, and return the records to store."""
@@ -525,7 +579,8 @@ class Subscription:
                 self._host.dead_letter_topic_changed()
         return records
 
-    async def _store_settings(self, settings: SubscriptionSettings) -> None:
+    async def store_settings(self, settings: SubscriptionSettings) -> None:
+        """Apply these settings, and wait until they are durable. It needs `positioning.lock`."""
         records = self.set_settings(settings)
         if self.durable and records:
             await all_done(map(self.write, records))
@@ -540,22 +595,26 @@ class Subscription:
         if self.group_members.remove(session):
             self.positioning.require_restart()
         self.expected.expect()
+        self._check_idle()
+
+    def _check_idle(self) -> None:
         if not self.consumers:
+            self.epoch_order.stop_waiting()
             self._host.subscription_idle(self)
 
     def lost(self, session: ConsumerSession) -> None:
         """Redeliver the messages of a consumer that did not reconnect in time."""
         if self.dispatcher.has_untracked:
             self.positioning.require_restart()
-        self.dispatcher.remove_absent(session, self.dispatcher.outcomes.take_back_lost)
-        self.acknowledging.schedule_flush()
+        self.dispatcher.remove_absent(session)
+        self._writer.write_soon()
 
     def detach(self, session: ConsumerSession, *, lost: bool = False) -> None:
         """Remove a consumer, and redeliver its messages. `lost` means that its connection broke."""
         if session not in self.consumers:
             return
         if self._closed:
-            self.consumers.remove(session)
+            self.dispatcher.leave(session)
             return
         if self.dispatcher.has_untracked:
             self.positioning.require_restart()
@@ -564,14 +623,13 @@ class Subscription:
         if self.group_members.remove(session):
             self.positioning.require_restart()
         self.expected.store_soon()
-        self.acknowledging.schedule_flush()
-        if not self.consumers:
-            self._host.subscription_idle(self)
+        self._writer.write_soon()
+        self._check_idle()
 
     def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
         """End a consumer's session with an error, without counting its messages as failed."""
         self.group_members.expect(session)
-        self.dispatcher.outcomes.take_back_unused(session, {})
+        self.dispatcher.take_back_unused(session, {})
         session.end(error)
 
     async def unsubscribe(self, session: ConsumerSession) -> None:
@@ -585,13 +643,13 @@ class Subscription:
         self.close()
         await self._host.delete_subscription(self.name)
 
-    def forgotten(self) -> None:
-        """Close the subscription after its deletion.
+    def end(self, error: MagnetarError | None) -> None:
+        """Close, and complete the pending acknowledgements with `error`.
 
-        Pending acknowledgements succeed without a write.
+        After a deletion that is None, and they succeed without a write.
         """
         self.close()
-        self.acknowledging.complete(None)
+        self._writer.complete(error)
 
     def close(self) -> None:
         """Stop all work, because the topic is closing or the subscription is being deleted."""
@@ -600,8 +658,10 @@ class Subscription:
         self.expected.close()
         self.dead_letter_recovery.close()
         self.dispatcher.close()
+        self.epoch_order.stop_waiting()
         self.acknowledging.close()
-        free_when_unused(self, self.dispatcher, self.dispatcher.sender)
+        self._writer.close()
+        free_when_unused(self)
 
     # --- acknowledgements
 
@@ -610,16 +670,21 @@ class Subscription:
         individual: Sequence[MessagePosition],
         cumulative: MessagePosition | None,
         on_done: OnDone,
+        *,
+        is_awaited: bool = True,
     ) -> None:
-        """Acknowledge messages, and call `on_done` once the acknowledgements are durable."""
+        """Acknowledge messages, as `ConsumerSession.acknowledge` describes."""
         if not self.name:
             on_done(None)
         elif cumulative is not None and (refusal := self.cumulative_refusal()):
             on_done(refusal)
         else:
-            self.acknowledging.acknowledge(
-                *self.acknowledging.since_seek(individual, cumulative), on_done
-            )
+            individual, cumulative = self.acknowledging.since_seek(individual, cumulative)
+            self.acknowledging.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
+
+    def write_acknowledgements(self) -> None:
+        """Begin to write the acknowledgements that nobody has awaited so far."""
+        self._writer.write_soon()
 
     def cumulative_refusal(self) -> InvalidArgument | None:
         if self.dispatcher.mode.cumulative:
@@ -635,11 +700,11 @@ class Subscription:
 
     def start_again(self, session: ConsumerSession) -> None:
         if self.dispatcher.mode.cumulative and self.dispatcher.is_active(session):
-            self.aborts.start_again()
+            self._aborts.start_again()
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""
-        await self.acknowledging.flushed()
+        await self._writer.flushed()
 
     def dropping(self, below: int) -> None:
         """Report that the unconsumed messages before the offset `below` will be discarded.
@@ -667,8 +732,7 @@ class Subscription:
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected or that have expired."""
-        key = (entry.ledger_id, entry.entry_id)
-        self.acknowledging.acknowledge_mask(key, entry.first_ordinal, entry.count, mask)
+        self.acknowledging.acknowledge_mask(entry, mask)
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """Acknowledge messages that were consumed in another cluster, even if in flight here.
@@ -681,44 +745,14 @@ class Subscription:
     def position_moved(self) -> None:
         """Notify the topic that acknowledgements have become durable."""
         self._host.acknowledged(self)
-        self.dispatcher.progress.wake()
+        self.dispatcher.activity.wake()
         self.epoch_order.check()
 
     # --- state
 
-    def restore(
-        self,
-        record: (
-            Acknowledged
-            | CursorReset
-            | Redelivered
-            | FilterSet
-            | OptionsSet
-            | PropertiesSet
-            | ForwardPlanned
-            | Suspected
-            | PartlyAcknowledged
-            | InputsAborted
-            | ConsumersCounted
-            | SeeksCounted
-            | EpochPassed
-        ),
-    ) -> None:
+    def restore(self, record: ProgressRecord | SettingsRecord) -> None:
         """Apply the next record of the state ledger."""
         match record:
-            case Acknowledged():
-                self.cursor.advance(record.floor)
-                self.cursor.add_chunks(record.chunks)
-                self.counts.forget_below(self.cursor.floor)
-            case CursorReset():
-                self.cursor.reset(record.floor)
-                self.start = min(self.start, record.floor)
-                self.counts.clear()
-                self.forward_plans.clear()
-                self.epoch_order.set_epoch(0)
-                self.aborts.restore(InputsAborted(self.name, ()))
-            case InputsAborted():
-                self.aborts.restore(record)
             case EpochPassed():
                 self.epoch_order.set_epoch(record.layout_epoch)
             case ForwardPlanned():
@@ -729,27 +763,21 @@ class Subscription:
                 self.options.restore(record)
             case ConsumersCounted():
                 self.expected.restore(record)
-            case SeeksCounted():
-                self.epoch = record.epoch
-            case Redelivered():
-                for counted in record.counts:
-                    self.counts.restore(counted)
-            case PartlyAcknowledged():
-                self.counts.encrypted.restore(record)
-            case Suspected():
-                for first, mask in record.marks:
-                    self.counts.suspects.restore(first, mask)
-        self.acknowledging.durable_floor = self.cursor.floor
+            case CursorReset():
+                self.progress.restore(record)
+                self.forward_plans.clear()
+                self.epoch_order.set_epoch(0)
+            case _:
+                self.progress.restore(record)
 
     def pass_gaps(self) -> None:
         """Apply a gap that the topic has stored after the last `restore`."""
-        self.cursor.set_gaps(self._log.gaps)
-        self.acknowledging.durable_floor = self.cursor.floor
+        self.progress.restore_gaps(self._log.gaps)
 
     def loaded(self, *, replicated: bool = False) -> None:
         """Finish recovery after the last `restore`."""
-        self.counts.forget_acknowledged(self.cursor)
-        self.aborts.loaded(self._log.end_ordinal)
+        self.progress.loaded(self._log.end_ordinal)
+        self.dispatcher.assume_sent_below(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()
         self.group_members.loaded()
@@ -757,43 +785,34 @@ class Subscription:
 
     def snapshot(self) -> list[StateRecord]:
         """Return the subscription's whole state as records for the state ledger."""
-        floor = self.cursor.floor
-        records: list[StateRecord] = [
-            SubscriptionCreated(self.name, self.kind, min(self.start, floor), self.created_ms)
+        start = min(self.progress.start, self.cursor.floor)
+        return [
+            SubscriptionCreated(self.name, self.kind, start, self.created_ms),
+            *self.progress.snapshot(),
+            *self.filter.snapshot(),
+            *self.options.snapshot(),
+            *self.expected.snapshot(),
+            *self.epoch_order.snapshot(),
+            *(() if self.cleared is None else (self.cleared.record,)),
+            *self.forward_plans.values(),
         ]
-        if self.start < floor:  # peers treat consumed and skipped messages differently (G6)
-            records.append(Acknowledged(self.name, floor, ()))
-        if self.epoch:
-            records.append(SeeksCounted(self.name, self.epoch))
-        records += self.filter.snapshot()
-        records += self.options.snapshot()
-        records += self.expected.snapshot()
-        records += self.epoch_order.snapshot()
-        records += self.aborts.snapshot()
-        if self.cleared is not None:
-            records.append(self.cleared.record)
-        records += self.forward_plans.values()
-        chunks = self.cursor.chunks()
-        for start in range(0, len(chunks), 256):
-            part = tuple(chunks[start : start + 256])
-            records.append(Acknowledged(self.name, self.cursor.floor, part))
-        records += records_of(self.name, self.counts.snapshot())
-        records += self.counts.encrypted.snapshot(self.name)
-        records += self.counts.suspects.snapshot(self.name)
-        return records
 
     def write_cleared(self, record: DelayedCleared) -> None:
         """Append the record that replaces `cleared`, after what that has dropped so far."""
         if self.durable:
             changes = [] if self.cleared is None else self.cleared.changes(self.cursor.floor)
-            for change in (*changes, record):
-                self._host.write_state(change, lambda _error: None)
+            self.store([*changes, record])
 
     def write_state(self, record: StateRecord, on_done: OnDone) -> None:
         """Append a record to the state ledger."""
-        if self.overrides and isinstance(record, Acknowledged):
-            self.overrides.on_acknowledged(record)
+        if self.current_overrides is not None and isinstance(record, Acknowledged):
+            self.current_overrides().on_acknowledged(record)
         self._host.write_state(record, on_done)
+
+    def store(self, records: Iterable[StateRecord]) -> None:
+        """Append records to the state ledger without waiting. A failure closes the topic."""
+        for record in records:
+            self._host.write_state(record, lambda _error: None)
 
     async def write(self, record: StateRecord) -> None:
         """Append a record to the state ledger, and wait until it is durable."""
@@ -819,7 +838,11 @@ class Subscription:
             return
         session.end_notified = False  # announce the end again after these redeliveries
         failure = Failure(counted, delay_ms / 1000, reason, is_final=is_final)
-        self.redelivering.take_back(session, positions, failure)
+        self._redelivering.take_back(session, positions, failure)
+
+    def raise_count(self, first: int, mask: int, count: int) -> None:
+        """Raise the redelivery count of some messages of an entry to at least `count`."""
+        self.progress.raise_count(first, mask, count)
 
     async def seek(
         self,
@@ -835,3 +858,36 @@ class Subscription:
         seek.
         """
         return await self.positioning.seek(position, initial, publish_time_ms, inclusive=inclusive)
+
+    def seeking(self, floor: int) -> None:
+        """Tell the topic that a seek in this cluster is about to move the cursor."""
+        if not self.deleted:
+            self._host.seeking(self, floor)
+
+    async def move_to(self, after: Position, floor: int, *, to_end: bool = False) -> int:
+        """Apply a seek whose target `Positioning` has found, and return the new epoch."""
+        if self.deleted:  # the record could move a new subscription of the same name
+            raise SubscriptionNotFound(f"subscription {self.name!r} was deleted during the seek")
+        if self.cleared is not None and not to_end:
+            self.write_cleared(DelayedCleared(self.name))
+            self.cleared = None
+        self.absences.expire_all()
+        self.forward_plans.clear()
+        self.consumed_log.begin_at(floor)
+        self.epoch_order.set_epoch(0)
+        records = self.progress.seek(floor)
+        floor = self.cursor.floor
+        self.dispatcher.pause_for_seek()
+        self.positioning.restart(after)
+        for consumer in self.consumers:
+            consumer.end_notified = False
+            consumer.notify(Repositioned(self.epoch))
+        try:
+            if records:
+                self.store(records[:-1])
+                await self.write(records[-1])
+                self.progress.seek_written(floor)
+                self._host.rewound(self, floor)
+        finally:
+            self.dispatcher.resume()  # for the other consumers, even if the caller was cancelled
+        return self.epoch

@@ -23,7 +23,7 @@ def dead_letter_name(topic: str) -> TopicName:
     return name
 
 
-def holds(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
+def failures_block_keys(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
     """Return whether a failed message blocks later messages with the same key."""
     if hold is HoldFailedKeys.DEFAULT:
         return kind is SubscriptionKind.KEY_SHARED

@@ -10,13 +10,15 @@ from broker.topic.dispatch.subscription_stats import (
     Block,
     Blocked,
     ConsumerSnapshot,
+    DispatchCounts,
     SubscriptionStats,
+    WaitingKeys,
+    abbreviate_names,
 )
-from broker.topic.dispatch.waiting import Wait
 from broker.topic.state.transaction_state import OpenTransaction
 from broker.topic.subscriptions.bounds import text_of
 from broker.topic.subscriptions.subscription import Subscription
-from broker.topic.subscriptions.subscription_options import holds
+from broker.topic.subscriptions.subscription_options import failures_block_keys
 from magnetar.abridge import quoted
 
 
@@ -26,23 +28,23 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
     The cost is linear in the number of consumers and waiting keys.
     """
     dispatcher, options = subscription.dispatcher, subscription.options
-    waiting = dispatcher.waiting.messages
-    held, draining = _waiting_keys(subscription)
+    counts = dispatcher.counts()
+    keys = dispatcher.waiting_keys()
     return SubscriptionStats(
         name=subscription.name,
         kind=subscription.kind,
         durable=subscription.durable,
         backlog=subscription.backlog_messages,
-        unacknowledged=dispatcher.in_flight.messages,
-        waiting=dispatcher.waiting.delivered,
-        delayed=waiting[Wait.TIME],
-        dead_lettering=waiting[Wait.DEAD_LETTER] + subscription.expiry.dead_lettering_messages,
-        set_aside=waiting[Wait.KEY],
-        held_keys=0 if dispatcher.order is None else dispatcher.order.held_keys,
-        draining_keys=draining,
+        unacknowledged=counts.in_flight,
+        waiting=counts.returned,
+        delayed=counts.delayed,
+        dead_lettering=counts.exhausted + subscription.expiry.dead_lettering_messages,
+        set_aside=counts.set_aside,
+        held_keys=counts.held_keys,
+        draining_keys=keys.draining,
         filter=subscription.filter.expression,
         tags=subscription.filter.tags,
-        hold_failed_keys=holds(options.hold, subscription.kind),
+        hold_failed_keys=failures_block_keys(options.hold, subscription.kind),
         max_deliveries=options.max_deliveries,
         dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
         consumers=tuple(
@@ -58,37 +60,20 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
             )
             for one in subscription.consumers
         ),
-        blocked=tuple(_blocked(subscription, held, draining)),
+        blocked=(*_blocked(subscription), *_waiting_reasons(subscription, counts, keys)),
         group=subscription.group,
         member=subscription.member,
     )
 
 
-def _waiting_keys(subscription: Subscription) -> tuple[int, int]:
-    """Return two counts of blocked keys.
-
-    The first counts the keys that are blocked by a failed message. The second counts the keys whose
-    previous consumer still has messages in flight.
-    """
-    held = draining = 0
-    order = subscription.dispatcher.order
-    if order is not None:
-        for state, is_held in order.backed_up():
-            if is_held:
-                held += 1
-            elif state.in_flight and order.owner(state) is not state.consumer:
-                draining += 1
-    return held, draining
-
-
-def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[Blocked]:
+def _blocked(subscription: Subscription) -> Iterator[Blocked]:
     dispatcher = subscription.dispatcher
     if subscription.backlog_messages and not subscription.consumers:
         yield Blocked(Block.NO_CONSUMERS, "no consumer is connected")
     reason = subscription.dispatch_blocked()
     if reason is not None:
         yield Blocked(reason, text_of(subscription, reason))
-    elif dispatcher.paused and subscription.consumers:
+    elif dispatcher.is_paused and subscription.consumers:
         yield Blocked(Block.STATE_NOT_DURABLE, "a seek is being made durable")
     if dispatcher.problem is not None:
         yield Blocked(Block.UNREADABLE, dispatcher.problem)
@@ -103,66 +88,33 @@ def _blocked(subscription: Subscription, held: int, draining: int) -> Iterator[B
     if (first := subscription.transactions.first_open) is not None:
         yield Blocked(Block.OPEN_TRANSACTION, _transaction_text(first))
     if not dispatcher.delivered_everything and subscription.consumers:
-        yield from _capacity_reasons(subscription)
+        yield from dispatcher.capacity_reasons()
     if limit := dispatcher.throttled_by:
         names = abbreviate_names(
             [one.name for one in subscription.consumers if dispatcher.is_active(one)]
         )
         yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
-    yield from _waiting_reasons(subscription, held, draining)
 
 
-def _waiting_reasons(subscription: Subscription, held: int, draining: int) -> Iterator[Blocked]:
+def _waiting_reasons(
+    subscription: Subscription, counts: DispatchCounts, keys: WaitingKeys
+) -> Iterator[Blocked]:
     """Yield the reasons why single keys or messages wait, while others may be delivered."""
-    yield from _unassigned_ranges(subscription)
-    if draining:
-        yield Blocked(Block.DRAINING_KEY, _draining_text(subscription, draining))
-    if held:
-        yield Blocked(
-            Block.HELD_KEY, f"{held} keys wait until a failed message with the same key succeeds"
-        )
-    waiting = subscription.dispatcher.waiting.messages
-    if waiting[Wait.TIME]:
-        yield Blocked(
-            Block.DELAYED, f"{waiting[Wait.TIME]} messages wait for their redelivery delay"
-        )
-    if waiting[Wait.DEAD_LETTER]:
-        yield Blocked(
-            Block.DEAD_LETTERING,
-            f"{waiting[Wait.DEAD_LETTER]} messages are on their way to"
-            f" {subscription.dead_letter_target}",
-        )
-
-
-def _unassigned_ranges(subscription: Subscription) -> Iterator[Blocked]:
-    order = subscription.dispatcher.order
-    if order is None or order.ranges is None or not subscription.consumers:
-        return
-    unowned = order.ranges.unowned()
-    if unowned and any(order.owner(state) is None for state, _ in order.backed_up()):
-        yield Blocked(
-            Block.UNASSIGNED_RANGE, f"no consumer has the hash ranges {ranges_text(unowned)}"
-        )
-
-
-def _capacity_reasons(subscription: Subscription) -> Iterator[Blocked]:
-    """Yield the reasons why consumers cannot take messages, including any limits reached."""
-    dispatcher = subscription.dispatcher
-    sender = dispatcher.sender
-    names: dict[Block, list[str]] = {}
-    for consumer in subscription.consumers:
-        if not dispatcher.is_active(consumer):
-            continue
-        if sender.at_consumer_bound(consumer):
-            names.setdefault(Block.CONSUMER_BOUND, []).append(consumer.name)
-        elif consumer.permits <= 0:
-            names.setdefault(Block.NO_PERMITS, []).append(consumer.name)
-        elif not sender.is_writable(consumer):
-            names.setdefault(Block.CONSUMER_CROWDED, []).append(consumer.name)
-    for block, consumers in names.items():
-        yield Blocked(block, f"{block.value}: {abbreviate_names(consumers)}")
-    for block in sender.bounds_met():
-        yield Blocked(block, block.value)
+    if keys.unowned_ranges and subscription.consumers:
+        ranges = ranges_text(keys.unowned_ranges)
+        yield Blocked(Block.UNASSIGNED_RANGE, f"no consumer has the hash ranges {ranges}")
+    if keys.draining:
+        names = abbreviate_names(keys.former_consumers)
+        text = f"{keys.draining} keys wait for unacknowledged messages of {names}"
+        yield Blocked(Block.DRAINING_KEY, text)
+    if keys.held:
+        text = f"{keys.held} keys wait until a failed message with the same key succeeds"
+        yield Blocked(Block.HELD_KEY, text)
+    if counts.delayed:
+        yield Blocked(Block.DELAYED, f"{counts.delayed} messages wait for their redelivery delay")
+    if counts.exhausted:
+        text = f"{counts.exhausted} messages are on their way to {subscription.dead_letter_target}"
+        yield Blocked(Block.DEAD_LETTERING, text)
 
 
 def _transaction_text(transaction: OpenTransaction) -> str:
@@ -172,24 +124,3 @@ def _transaction_text(transaction: OpenTransaction) -> str:
         f"messages from offset {transaction.ranges.first:,} on wait for"
         f" {shown(info.transaction_id)}{owner}, whose timeout is {info.timeout_ms:,} ms"
     )
-
-
-def _draining_text(subscription: Subscription, draining: int) -> str:
-    order = subscription.dispatcher.order
-    assert order is not None
-    names = sorted(
-        {
-            state.consumer.name
-            for state, _ in order.backed_up()
-            if state.in_flight
-            and state.consumer is not None
-            and order.owner(state) is not state.consumer
-        }
-    )
-    return f"{draining} keys wait for unacknowledged messages of {abbreviate_names(names)}"
-
-
-def abbreviate_names(names: list[str]) -> str:
-    """Join the first three names, followed by the number of names left out."""
-    shown = ", ".join(names[:3])
-    return shown if len(names) <= 3 else f"{shown} and {len(names) - 3} more"

@@ -1,31 +1,44 @@
-"""The interface of `Subscription` for its helper classes, which avoids circular imports."""
+"""What the helpers of `Subscription` need from it. They are its parts, and cannot import it."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol
 
+from broker.api.requests import SubscriptionKind
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dispatcher import Dispatcher
+from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.subscription_stats import Block
-from broker.topic.state.redelivery import RedeliveryCounts
-from tenants.policies import TopicPolicies
+from broker.topic.on_done import OnDone
+from broker.topic.state.state_records import StateRecord
+from ledger.position import Position
+from magnetar.errors import MagnetarError
+from metadata.subscriptions import SubscriptionSettings
 
 
-class SubscriptionView(Protocol):
-    """The attributes and methods of `Subscription` that its helper classes use."""
-
-    name: str
-    dispatcher: Dispatcher
-    counts: RedeliveryCounts
+class SubscriptionView(DispatchHost, Protocol):
+    kind: SubscriptionKind
+    deleted: bool
+    is_new: bool
+    dispatcher: Dispatcher[ConsumerSession]
+    consumers: list[ConsumerSession]
+    delete_record: Callable[[], Awaitable[None]] | None
 
     @property
     def topic_name(self) -> str: ...
 
     @property
-    def consumers(self) -> list[ConsumerSession]: ...
+    def in_use(self) -> bool: ...
 
     @property
-    def policies(self) -> TopicPolicies: ...
+    def is_forwarding(self) -> bool: ...
+
+    @property
+    def awaits_compacted(self) -> bool: ...
+
+    @property
+    def settings(self) -> SubscriptionSettings: ...
 
     @property
     def dead_letter_target(self) -> str: ...
@@ -36,3 +49,19 @@ class SubscriptionView(Protocol):
     def blocking_limit(self) -> Block | None: ...
 
     def lost(self, session: ConsumerSession) -> None: ...
+
+    def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None: ...
+
+    def dropping(self, below: int) -> None: ...
+
+    def drop_below(self, ordinal: int) -> None: ...
+
+    def position_moved(self) -> None: ...
+
+    def seeking(self, floor: int) -> None: ...
+
+    async def move_to(self, after: Position, floor: int, *, to_end: bool = False) -> int: ...
+
+    def write_state(self, record: StateRecord, on_done: OnDone) -> None: ...
+
+    def store(self, records: Iterable[StateRecord]) -> None: ...

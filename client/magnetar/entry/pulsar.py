@@ -96,6 +96,26 @@ def decompressed(metadata: Metadata, payload: memoryview, size_bytes: int | None
     return decompress_exactly(_DECOMPRESS[metadata.compression], payload, size_bytes)
 
 
+def keys_of(batch: memoryview, count: int) -> list[str | None] | None:
+    """Return what `EntryView.keys` would, without converting it. Raises InvalidFrame."""
+    metadata, payload = split(batch)
+    if not metadata.HasField("messages") or is_opaque(metadata):
+        keys = [_key_of(metadata)]
+    else:
+        keys = [_key_of(one) for one, _ in _messages(decompressed(metadata, payload), count)]
+    if len(keys) != count:
+        raise InvalidFrame(f"invalid Pulsar batch: it has {len(keys)} messages, not {count}")
+    return None if keys.count(None) == count else keys
+
+
+def _key_of(message: AnyMetadata) -> str | None:
+    if message.HasField("ordering_key"):
+        return key_text(message.ordering_key)[0]
+    if message.HasField("partition_key") and not message.null_partition_key:
+        return key_text(message.partition_key)[0]
+    return None
+
+
 def to_columns(
     metadata: Metadata,
     payload: memoryview,

@@ -164,37 +164,30 @@ def decode_multiplex(encoded: bytes) -> tuple[pb.MultiplexFrame, list[bytes]]:
 
 def encode_deliveries(deliveries: Sequence[Delivered]) -> bytes:
     """Encode a `ConsumeReply` that contains only deliveries."""
-    parts: list[Buffer] = []
-    for (
-        ledger_id,
-        entry_id,
-        entry,
-        skip,
-        redelivery_count,
-        epoch,
-        picked,
-        suspects,
-        last_chance,
-    ) in deliveries:
-        head = (b"\x08" + _varint(ledger_id) if ledger_id else b"") + (
-            b"\x10" + _varint(entry_id) if entry_id else b""
-        )
-        if len(entry):
-            head += b"\x1a" + _varint(len(entry))
-        tail = b"\x22" + _varint(len(skip)) + skip if skip else b""
-        if redelivery_count:
-            tail += b"\x28" + _varint(redelivery_count)
-        if epoch:
-            tail += b"\x30" + _varint(epoch)
-        if picked:
-            tail += b"\x3a" + _varint(len(picked)) + picked
-        if suspects:
-            tail += b"\x42" + _varint(len(suspects)) + suspects
-        if last_chance:
-            tail += b"\x48\x01"
-        size = len(head) + len(entry) + len(tail)
-        parts += (_FIELD_2 + _varint(size) + head, entry, tail)
-    return b"".join(parts)
+    return b"".join([part for delivery in deliveries for part in delivery_parts(delivery)])
+
+
+def delivery_parts(delivery: Delivered) -> tuple[bytes, Buffer, bytes]:
+    """Encode one delivery of a `ConsumeReply`: what precedes its entry, the entry, and the rest."""
+    ledger_id, entry_id, entry, skip, redelivery_count, epoch, picked, suspects, is_last = delivery
+    head = (b"\x08" + _varint(ledger_id) if ledger_id else b"") + (
+        b"\x10" + _varint(entry_id) if entry_id else b""
+    )
+    if len(entry):
+        head += b"\x1a" + _varint(len(entry))
+    tail = b"\x22" + _varint(len(skip)) + skip if skip else b""
+    if redelivery_count:
+        tail += b"\x28" + _varint(redelivery_count)
+    if epoch:
+        tail += b"\x30" + _varint(epoch)
+    if picked:
+        tail += b"\x3a" + _varint(len(picked)) + picked
+    if suspects:
+        tail += b"\x42" + _varint(len(suspects)) + suspects
+    if is_last:
+        tail += b"\x48\x01"
+    size = len(head) + len(entry) + len(tail)
+    return _FIELD_2 + _varint(size) + head, entry, tail
 
 
 def decode_deliveries(frame: bytes) -> list[Delivered] | None:

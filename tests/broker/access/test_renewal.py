@@ -263,7 +263,7 @@ async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start, re
     standby = await it.root.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
     await it.lapse()
     await eventually(lambda: admitted(it.owner))
-    picker = admitted(it.owner)[0].session._subscription.dispatcher.sender.picker
+    picker = admitted(it.owner)[0].session._subscription.dispatcher._picker
     assert picker.is_active(admitted(it.owner)[0].session) and not standby.is_active
 
 

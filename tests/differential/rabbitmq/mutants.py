@@ -11,8 +11,8 @@ MUTANTS = (
         "burst_goes_to_one_worker",
         "a consumer gets as much of a batch as it can take",
         "broker/topic/dispatch/sender.py",
-        "self.step = self.step_entries = 1\n",
-        "self.step = self.step_entries = NO_BOUND\n",
+        "self.step = 1\n",
+        "self.step = NO_BOUND\n",
     ),
     mutant(
         "deliveries_are_not_counted",

@@ -125,7 +125,7 @@ class LocalQueues:
             queue=declared,
             topic=queue.host.name,
             ready=queue.length.messages,
-            unacknowledged=queue.subscription.dispatcher.in_flight.messages,
+            unacknowledged=queue.subscription.messages_in_flight,
             consumers=len(queue.subscription.consumers),
             stalled_s=_stalled_s(queue),
             is_delaying=queue.is_delaying,
@@ -159,15 +159,16 @@ def _may_have_problem(queue: OwnedQueue) -> bool:
 
 
 def _figures_of(topic: Topic, queue: OwnedQueue) -> QueueFigures:
-    dispatcher, now_s = queue.subscription.dispatcher, queue.clock.monotonic_s()
+    subscription = queue.subscription
+    now_s = queue.clock.monotonic_s()
     return QueueFigures(
         topic=topic.name,
         loaded=True,
         ready=queue.length.messages,
-        unacknowledged=dispatcher.in_flight.messages,
+        unacknowledged=subscription.messages_in_flight,
         consumers=queue.consumers,
         incoming_per_second=topic.publishing.traffic.rates(now_s, WINDOW_S)[0],
-        outgoing_per_second=dispatcher.traffic.rates(now_s, WINDOW_S)[0],
+        outgoing_per_second=subscription.traffic.rates(now_s, WINDOW_S)[0],
     )
 
 

@@ -18,7 +18,6 @@ from broker.service.administration.stored_messages import (
 )
 from broker.service.administration.trace.features import FeatureTrace
 from broker.service.broker import Broker
-from broker.topic.dispatch.waiting import Wait
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.schedule.core import State
@@ -156,11 +155,10 @@ def _trace_in(subscription: Subscription, state: str) -> SubscriptionTrace:
 def _state_in(
     subscription: Subscription, entry: StoredEntry, view: EntryView, index: int
 ) -> SubscriptionTrace:
-    bit, key = 1 << index, (entry.ledger_id, entry.entry_id)
-    sent = subscription.dispatcher.in_flight.get(key)
-    held = next((one for one in sent.parts if one.mask & bit), None) if sent else None
+    bit = 1 << index
+    consumer = subscription.consumer_with(entry.key, index)
     wanted = subscription.filter.compiled()
-    if held is None and wanted is not None and not wanted.wants(view, index):
+    if consumer is None and wanted is not None and not wanted.wants(view, index):
         return _trace_in(subscription, "filtered")
     if subscription.cursor.mask(entry.first_ordinal, entry.count) & bit:
         return _trace_in(subscription, "acknowledged")
@@ -168,10 +166,9 @@ def _state_in(
     trace = replace(
         _trace_in(subscription, "waiting"), failures=history.count, reason=history.reason
     )
-    if held is not None:
-        return replace(trace, state="held", consumer=held.consumer.name)
-    waiting = subscription.dispatcher.waiting.get(key)
-    if waiting and any(one.mask & bit and one.wait is Wait.DEAD_LETTER for one in waiting.parts):
+    if consumer is not None:
+        return replace(trace, state="held", consumer=consumer)
+    if subscription.exhausted_mask(entry.key) & bit:
         return replace(trace, state="dead_lettering")
     if history.count:
         return replace(trace, state="failed", redeliver_at_ms=history.due_ms)

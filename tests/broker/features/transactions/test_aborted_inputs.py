@@ -154,7 +154,7 @@ async def test_the_next_owner_protects_what_a_client_returns_after_a_move(node):
     again = await Subscriber.open(node, permits=0, joining=Joining.RECONNECTING)
 
     again.session.negative([a, b], reason=ABORTED_REASON)
-    await eventually((await node.topic()).subscription_named("s").aborts.snapshot)
+    await eventually((await node.topic()).subscription_named("s").progress.aborted.snapshot)
     await again.acknowledge(cumulative=d)
 
     assert await backlog(node) == 2

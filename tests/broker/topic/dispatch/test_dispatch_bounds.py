@@ -19,16 +19,16 @@ from tests.broker.world import Publisher, Subscriber, positions_of, settle, worl
 
 
 def test_messages_that_fail_again_and_again_leave_nothing_behind() -> None:
-    waiting = Waiting()
+    waiting = Waiting(lambda _key: None)
     waiting.add(waiting.entry((1, 0), 0, 1, None), 1, 1, "", Wait.TIME, 1e9)
     for number in range(10_000):
         key = (1, 1 + number % 3)
         entry = waiting.entry(key, 3, 1, None)
-        waiting.add(entry, 1, 1, "", Wait.TIME if number % 2 else Wait.TURN, 1e8 + number)
+        waiting.add(entry, 1, 1, "", Wait.TIME if number % 2 else Wait.READY, 1e8 + number)
         waiting.settle(key, 1)
 
     assert len(waiting) == 1
-    assert len(waiting._order) + len(waiting._turns) + len(waiting._times) < 1_000
+    assert len(waiting._order) + len(waiting._ready) + len(waiting._times) < 1_000
     assert waiting.next_due_s() == 1e9
     assert [one.key for one, _, _ in waiting.settle_below(1)] == [(1, 0)]
 

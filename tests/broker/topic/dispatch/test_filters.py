@@ -270,7 +270,7 @@ async def test_seek_asks_the_filter_again_and_readers_have_one_too() -> None:
 
 async def test_long_batches_are_gone_through_in_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     async with world() as made:
-        monkeypatch.setattr(filtered_log, "TURN_STEPS", 50)
+        monkeypatch.setattr(filtered_log, "PASS_STEPS", 50)
         node = await made.broker()
         subscriber = await Subscriber.open(node, permits=100_000, filter=wanted("*", "n LIKE '%7'"))
         publisher = await Publisher.open(node)
@@ -320,7 +320,7 @@ def test_what_takes_long_to_compare_is_gone_through_in_more_turns(columns: Colum
         )  # type: ignore[misc]
         log.filter = wanted("*", f"n LIKE '{pattern}' OR key LIKE '{pattern}'")
         while log.next() is None and log._entry is not None:
-            log.begin_turn()
+            log.begin_pass()
         turns[name] = len(woken)
 
     assert turns["wild"] >= 50 > 12 >= turns["plain"]

@@ -42,9 +42,9 @@ async def test_filtered_messages_keep_ids_and_everything_else(
     crossed: list[Delivery] = []
     offer = ConsumerSession.offer
 
-    def noted(session: ConsumerSession, deliveries, size_bytes: int) -> None:
-        crossed.extend(deliveries)
-        offer(session, deliveries, size_bytes)
+    def noted(session: ConsumerSession, delivery, messages: int, size_bytes: int) -> None:
+        crossed.append(delivery)
+        offer(session, delivery, messages, size_bytes)
 
     monkeypatch.setattr(ConsumerSession, "offer", noted)
     async with world() as made, served(made) as broker, Client(broker.url) as client:

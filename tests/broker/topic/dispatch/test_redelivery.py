@@ -31,10 +31,10 @@ def test_messages_of_one_history_are_one_part_however_they_came_by_it() -> None:
 
 def test_what_holds_its_key_goes_on_doing_so_until_it_is_acknowledged() -> None:
     counts = RedeliveryCounts()
-    counts.set(0, 0b01, History(1, holds=True))
+    counts.set(0, 0b01, History(1, blocks_key=True))
     counts.set(0, 0b11, History(2))
 
-    assert counts.split(0, 0b11) == [(0b01, History(2, holds=True)), (0b10, History(2))]
+    assert counts.split(0, 0b11) == [(0b01, History(2, blocks_key=True)), (0b10, History(2))]
 
 
 def test_changes_are_reported_once_and_only_of_what_is_not_acknowledged() -> None:

@@ -31,7 +31,7 @@ async def fill(node, **columns):
 async def until_evicted(node):
     await eventually(lambda: not node.broker.memory.used_bytes()["read_ahead"])
     for subscription in (await node.topic()).subscriptions():
-        queues = subscription.dispatcher.sender.queues()
+        queues = subscription.dispatcher._outstanding.queues
         assert not any(piece.entry.body for queue in queues for piece in queue)
 
 
@@ -64,7 +64,7 @@ async def test_an_evicted_entry_is_not_skipped_while_its_bookies_are_down():
             bookie.down = True
 
         subscriber.session.add_permits(100)
-        await eventually(lambda: subscription.dispatcher.problem)
+        await eventually(lambda: subscription.read_problem)
         for bookie in made.ground.bookies.bookies.values():
             bookie.down = False
 

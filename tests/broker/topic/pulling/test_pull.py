@@ -78,7 +78,7 @@ async def test_a_pull_that_does_not_wait_still_gets_what_must_be_read_from_the_b
     async with world() as made:
         node = await made.broker()
         await filled(node, 3)
-        node.broker.parts.cache._entries.clear()
+        (await node.topic()).log.evict_from_cache()
 
         assert await Puller(node).pull(10, wait_s=0) == numbered(0, 1, 2)
 

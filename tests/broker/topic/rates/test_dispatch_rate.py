@@ -23,7 +23,7 @@ async def publish(limited: Limited, topic: str = "t", **options: Any) -> None:
 
 def delivered(limited: Limited) -> int:
     return sum(
-        one.dispatcher.traffic.messages
+        one.traffic.messages
         for topic in limited.node.broker.registry.all()
         for one in topic.subscriptions()
     )

@@ -6,7 +6,7 @@ import pytest
 
 from broker.service.administration.clearing import clearing_targets, skip_to
 from broker.service.administration.stored_messages import peek
-from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.progress_writer import ProgressWriter
 from magnetar import InitialPosition
 from magnetar.errors import NotSupported
 from tenants.policies import TopicPolicies
@@ -103,7 +103,7 @@ async def test_a_new_owner_continues_without_the_acknowledgements(stored, monkey
         node = await made.broker()
         topic, targets, place, subscriber = await prepared(node)
         assert await skip_to(topic, topic.subscription_named("s"), targets) == 3
-        monkeypatch.setattr(Acknowledging, "schedule_flush", lambda _self: None)
+        monkeypatch.setattr(ProgressWriter, "write_soon", lambda _self: None)
         if stored == "run":
             topic.schedule.reduce()
             await eventually(lambda: topic.schedule.core.runs)

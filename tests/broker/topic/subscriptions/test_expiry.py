@@ -14,7 +14,6 @@ from broker.topic.subscriptions.backlog import expire_messages, skip_below, skip
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import InvalidArgument, OperationTimeout
-from magnetar.runtime.clock import SystemClock
 from tenants.policies import TopicPolicies
 from tests.broker.topic.subscriptions.expiring import MINUTE, maintained
 from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
@@ -83,22 +82,12 @@ async def test_expiry_is_to_the_millisecond() -> None:
         subscription = await subscription_of(node)
         entry = node.broker.parts.cache.get(receipt.ledger_id, receipt.entry_id)
         assert entry is not None
-        clock = StoppedClock()
-        expiry = Expiry(subscription, clock)
+        expiry = Expiry(subscription)
 
-        clock.now_ms = entry.append_time_ms + 59_999
-        expiry.begin_turn()
+        expiry.begin_pass(entry.append_time_ms + 59_999, subscription.policies)
         assert expiry.expired_of(entry, 1) == 0
-        clock.now_ms += 1
-        expiry.begin_turn()
+        expiry.begin_pass(entry.append_time_ms + 60_000, subscription.policies)
         assert expiry.expired_of(entry, 1) == 1
-
-
-class StoppedClock(SystemClock):
-    now_ms = 0
-
-    def wall_ms(self) -> int:
-        return self.now_ms
 
 
 async def test_a_message_may_say_itself_how_long_it_waits() -> None:
@@ -539,7 +528,7 @@ async def test_a_scan_does_not_list_all_messages_in_flight_for_each_read(
             await publish_with(publisher, 60_000)
         await subscriber.receive(40)
         node.clock.wall_offset_ms = 61_000
-        monkeypatch.delattr("broker.topic.dispatch.in_flight.InFlightEntries.masks")
+        monkeypatch.delattr("broker.topic.dispatch.in_flight.InFlight.masks")
 
         await maintained(node)
 

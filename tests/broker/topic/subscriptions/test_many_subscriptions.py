@@ -24,9 +24,9 @@ async def test_a_publish_wakes_only_subscriptions_with_consumers(
         publisher = await Publisher.open(node)
         await settle()
         woken: list[Dispatcher] = []
-        schedule = Dispatcher.schedule
+        dispatch = Dispatcher.dispatch
         monkeypatch.setattr(
-            Dispatcher, "schedule", lambda self: (woken.append(self), schedule(self))[1]
+            Dispatcher, "dispatch", lambda self: (woken.append(self), dispatch(self))[1]
         )
 
         await publisher.publish(b"a")

@@ -118,7 +118,7 @@ async def test_a_failing_read_is_awaited_beyond_the_timeout(queue, monkeypatch):
         patch.setattr(queue.topic.log, "cached", lambda *_position: None)
         patch.setattr(queue.topic.log, "read", fail)
         task = await queue.take(timeout_s=0)
-        await eventually(lambda: queue.subscription.dispatcher.problem)
+        await eventually(lambda: queue.subscription.read_problem)
         assert not task.done()
 
     assert await queue.received(task) == [b"a"]
@@ -129,7 +129,7 @@ async def test_a_read_that_ends_just_at_the_timeout_still_delivers(queue, monkey
 
     async def read_until_timeout(*arguments):
         entries = await read(*arguments)
-        queue.subscription.dispatcher.progress.wake()  # as the timer does, ahead of the next turn
+        queue.subscription.dispatcher.activity.wake()  # as the timer does, ahead of the next turn
         return entries
 
     monkeypatch.setattr(queue.topic.log, "cached", lambda *_position: None)

@@ -1,25 +1,27 @@
-"""Dispatch with key ordering. Messages are routed one by one, and sent grouped by entry."""
+"""Dispatch with key ordering. Messages are routed one by one, and sent grouped by entry or run."""
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
-from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.dispatch.outcomes import Order, OutcomeHandler, keyed_of
+from broker.topic.dispatch.consumer import Consumer
+from broker.topic.dispatch.in_flight import Keys
+from broker.topic.dispatch.masks import set_bits
+from broker.topic.dispatch.next_run import next_run
+from broker.topic.dispatch.outstanding import Order, Piece, keyed_of
 from broker.topic.dispatch.range_slots import range_keys
-from broker.topic.dispatch.sender import Piece, Sender
-from broker.topic.dispatch.waiting import Wait, WaitingEntry, WaitingPart
+from broker.topic.dispatch.sender import Sender
+from broker.topic.dispatch.waiting import WaitingEntry, WaitingPart
 from broker.topic.log.chunk_positions import chunk_in
+from broker.topic.log.entry_keys import keys_of, single_keys
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import full_mask, lowest_bits
 from broker.topic.state.redelivery import NEVER_FAILED, History
 from magnetar.errors import InvalidFrame
+from magnetar.runtime.clock import Clock
 
-Keys = Sequence[str | None]
 
-
-class OrderedTurn:
+class OrderedPass:
     """Dispatches messages while keeping messages with the same key in order.
 
     Waiting messages are sent before new messages. If a key is blocked, its messages are queued so
@@ -28,15 +30,13 @@ class OrderedTurn:
     """
 
     def __init__(
-        self,
-        sender: Sender,
-        outcomes: OutcomeHandler,
-        order: Order,
-        wake_in: Callable[[float], None],
+        self, sender: Sender, order: Order, clock: Clock, wake_in: Callable[[float], None]
     ) -> None:
         self._sender = sender
-        self._outcomes = outcomes
+        self._outstanding = sender.outstanding
+        self._outcomes = sender.outcomes
         self._order = order
+        self._clock = clock
         self._wake_in = wake_in
         self._recheck_waiting = False
         self._stalled_since_s: float | None = None
@@ -44,16 +44,16 @@ class OrderedTurn:
     def clear(self) -> None:
         self._stalled_since_s = None
 
-    def run(self, now_s: float) -> None:
-        """Send messages until the turn's byte budget is spent or nothing more can be sent."""
+    def run(self) -> None:
+        """Send messages until the pass's byte budget is spent or nothing more can be sent."""
         sender = self._sender
-        if sender.unsent:
+        if self._outstanding.unsent:
             self._reroute_unsent()
         self._serve_waiting()
         while sender.budget > 0:
             pieces = sender.next_queue()
             if pieces is not None:
-                if not sender.serve(pieces, self._outcomes):
+                if not sender.serve(pieces):
                     break
             elif sender.reading or not self._read():
                 break
@@ -61,12 +61,12 @@ class OrderedTurn:
                 self._recheck_waiting = False
                 self._serve_waiting()
         if self._order.sticky and self._order.ranges is None:
-            self._bypass_idle_owners(now_s)
+            self._bypass_idle_owners()
 
     def _keep_chunks_together(self, sent: StoredEntry, keys: Keys | None) -> None:
         """A client discards the later chunks of a message if another one got the first."""
         if keys and keys[0] is not None and self._sender.may_be_chunk(sent) and chunk_in(sent):
-            self._order.require_draining(keys[0])
+            self._outstanding.require_draining(keys[0])
 
     # --- waiting messages
 
@@ -77,17 +77,17 @@ class OrderedTurn:
                 self._serve_owner(owner)
                 continue
             while sender.budget > 0 and order.first(None) is not None:
-                consumer = sender.picker.first(sender.has_capacity)
+                consumer = sender.picker.first(sender.capacity.has_any)
                 if consumer is None or not self._serve_entry(None, consumer):
                     return
                 sender.picker.served(consumer)
 
-    def _serve_owner(self, owner: ConsumerSession) -> None:
+    def _serve_owner(self, owner: Consumer) -> None:
         """Send a consumer the waiting messages of its keys, up to its capacity."""
         while self._sender.budget > 0 and self._serve_entry(owner, owner):
             pass
 
-    def _serve_entry(self, owner: ConsumerSession | None, consumer: ConsumerSession) -> bool:
+    def _serve_entry(self, owner: Consumer | None, consumer: Consumer) -> bool:
         """Send a group of waiting messages from one entry to the consumer.
 
         All messages in the group have the same redelivery count and failure reason. Return whether
@@ -95,7 +95,7 @@ class OrderedTurn:
         """
         sender, order = self._sender, self._order
         state = order.first(owner)
-        if state is None or (capacity := sender.capacity(consumer)) <= 0:
+        if state is None or (capacity := sender.capacity.of(consumer)) <= 0:
             return False
         entry = state.waiting[0][2]
         body = sender.cache.get(entry.key)
@@ -105,17 +105,19 @@ class OrderedTurn:
         if owner is None:
             capacity = min(capacity, sender.step)
         capacity = sender.throttle.affordable(body, capacity)
-        run, withdrawn, history = 0, False, (-1, "", False)
-        while state is not None and run.bit_count() < capacity:
-            ordinal, fresh, holder = state.waiting[0]
-            bit = 1 << (ordinal - holder.first_ordinal)
-            if holder is not entry:
+        mask = 0
+        withdrawn = False
+        history = (-1, "", False)
+        while state is not None and mask.bit_count() < capacity:
+            ordinal, fresh, own_entry = state.waiting[0]
+            bit = 1 << (ordinal - own_entry.first_ordinal)
+            if own_entry is not entry:
                 break
-            part = sender.waiting.part_of(entry, bit)
+            part = self._outstanding.waiting.part_of(entry, bit)
             assert part is not None, "a message queued in KeyOrder is missing from Waiting"
-            if run and (part.redelivered, part.reason, fresh) != history:
+            if mask and (part.redelivered, part.reason, fresh) != history:
                 break
-            if fresh and sender.fresh_capacity() <= run.bit_count():
+            if fresh and sender.capacity.fresh() <= mask.bit_count():
                 break
             if self._is_still_due(body, entry, part, bit):
                 if owner is None and sender.may_be_chunk(body):
@@ -123,19 +125,16 @@ class OrderedTurn:
                         break
                     consumer = routed
                 history = (part.redelivered, part.reason, fresh)
-                order.send(state, consumer)
-                sender.waiting.take(entry, part, bit)
-                run |= bit
+                self._outstanding.take_from_key(state, part, consumer)
+                mask |= bit
             else:
                 withdrawn = True
             state = order.first(owner)
-        if run:
-            sender.send(consumer, body, run, history[0], history[1], entry.keys)
+        if mask:
+            sender.send(consumer, body, mask, history[0], history[1], entry.keys)
             if consumer.allows_out_of_order:
                 self._keep_chunks_together(body, entry.keys)
-        if entry.key not in sender.waiting:
-            sender.cache.drop(entry.key)
-        return run > 0 or withdrawn
+        return mask > 0 or withdrawn
 
     def _pause_if_evicted(self) -> None:
         """Send no new messages while an evicted entry is read again.
@@ -150,26 +149,27 @@ class OrderedTurn:
     ) -> bool:
         """Return whether a key's first waiting message is to be sent, or else take it out."""
         if not self._sender.deliverable(body, bit):
-            self._outcomes.withdraw(entry.key, bit)
+            self._outstanding.withdraw(entry.key, bit)
             return False
-        if not self._sender.host.counts.pending:
+        if not self._sender.progress.counts.pending:
             return True
         history = History(part.redelivered, reason=part.reason)
-        return bool(self._outcomes.hold_pending(body, bit, entry.keys, history))
+        return bool(self._outcomes.postpone_pending(body, bit, entry.keys, history))
 
-    def _bypass_idle_owners(self, now_s: float) -> None:
+    def _bypass_idle_owners(self) -> None:
         """Send waiting messages to another consumer if their key's owner accepts no messages.
 
         This happens after `idle_owner_s` with nothing in flight. Without it, one consumer that has
         no permits could stall the whole subscription.
         """
         sender, order = self._sender, self._order
-        if sender.in_flight.messages or order.first_of_all() is None:
+        if self._outstanding.in_flight.messages or order.first_of_all() is None:
             self._stalled_since_s = None
             return
-        consumer = sender.picker.first(sender.has_capacity)
+        consumer = sender.picker.first(sender.capacity.has_any)
         if consumer is None:
             return
+        now_s = self._clock.monotonic_s()
         if self._stalled_since_s is None:
             self._stalled_since_s = now_s
         left_s = self._stalled_since_s + sender.limits.idle_owner_s - now_s
@@ -178,20 +178,19 @@ class OrderedTurn:
             return
         while (
             sender.budget > 0
-            and sender.capacity(consumer) > 0
+            and sender.capacity.of(consumer) > 0
             and (state := order.first_of_all()) is not None
         ):
             ordinal, fresh, entry = state.waiting[0]
             body = sender.cache.get(entry.key)
-            if body is None or (fresh and sender.fresh_capacity() <= 0):
+            if body is None or (fresh and sender.capacity.fresh() <= 0):
                 break
             bit = 1 << (ordinal - entry.first_ordinal)
-            part = sender.waiting.part_of(entry, bit)
+            part = self._outstanding.waiting.part_of(entry, bit)
             assert part is not None, "a message queued in KeyOrder is missing from Waiting"
             if not self._is_still_due(body, entry, part, bit):
                 continue
-            order.send(state, consumer)
-            sender.waiting.take(entry, part, bit)
+            self._outstanding.take_from_key(state, part, consumer)
             sender.send(consumer, body, bit, part.redelivered, part.reason, entry.keys)
             if consumer.allows_out_of_order:
                 self._keep_chunks_together(body, entry.keys)
@@ -201,65 +200,83 @@ class OrderedTurn:
     def _read(self) -> bool:
         """Route the log's next messages. Return False if the log or the capacity is exhausted."""
         sender = self._sender
-        if sender.picker.first(sender.has_capacity) is None:
+        if sender.picker.first(sender.capacity.has_any) is None:
             return False
-        if sender.at_look_ahead_bound():
+        look_ahead = sender.capacity.look_ahead()
+        capacity = sender.capacity.fresh()
+        if look_ahead <= 0 or capacity <= 0:
             return False
-        capacity = sender.fresh_capacity()
-        if capacity <= 0:
-            return False
-        if sender.unrouted:
-            entry, mask, *_ = sender.unrouted.pop()
+        if self._outstanding.unrouted:
+            entry, mask, *_ = self._outstanding.take_unrouted()
+        elif self._route_run(min(capacity, look_ahead)):
+            return True
+        elif (read := sender.reader.next()) is not None:
+            entry = read
+            mask = full_mask(read.count)
         else:
-            read = sender.reader.next()
-            if read is None:
-                return False
-            entry, mask = read, full_mask(read.count)
-        mask, capacity = (
-            sender.deliverable(entry, mask),
-            sender.throttle.affordable(entry, capacity),
-        )
+            return False
+        mask = sender.deliverable(entry, mask)
+        capacity = sender.throttle.affordable(entry, capacity)
         if mask.bit_count() > capacity:
             now = lowest_bits(mask, capacity)
-            sender.unrouted.append(Piece(entry, mask ^ now, 0, "", None, True))
+            self._outstanding.keep_unrouted(Piece(entry, mask ^ now))
             mask = now
         if mask:
             self._route(entry, mask)
         return True
 
+    def _route_run(self, max_messages: int) -> bool:
+        """Route the next entries like one batch, as far as each is one message with a key."""
+        sender = self._sender
+        if not self._order.sticky or self._order.ranges is not None or sender.pulled_consumers:
+            return False
+        if (found := next_run(sender, max_messages, sender.capacity.last_free_bytes)) is None:
+            return False
+        run, start, end = found
+        if run.entries[start].count > 1:
+            return False
+        all_keys, first = run.derived(single_keys, start, single_keys)
+        keys = all_keys[start - first : end - first]
+        if None in keys and not (keys := keys[: keys.index(None)]):
+            return False
+        routed = self._outstanding.route(keys, full_mask(len(keys)), sender.capacity.strictly_of)
+        for index in set_bits(routed.aside):
+            self._set_aside(run.entries[start + index], [keys[index]], 1, NEVER_FAILED)
+        sender.send_run((run, start, start + len(keys)), keys, routed.sent)
+        return True
+
     def _route(self, entry: StoredEntry, mask: int) -> None:
-        sender, order = self._sender, self._order
-        first, keys = entry.first_ordinal, self._keys_of(entry)
-        parts = sender.host.counts.split(first, mask)
+        sender = self._sender
+        keys = self._keys_of(entry)
+        parts = sender.progress.counts.split(entry.first_ordinal, mask)
         if len(parts) > 1 or parts[0][1] is not NEVER_FAILED:
             pieces = [self._route_redelivered(entry, keys, *part) for part in parts]
-            sender.unsent.extend(
-                sender.in_message_order([piece for piece in pieces if piece is not None])
-            )
+            self._queue([piece for piece in pieces if piece is not None])
             return
         if keys is None:
-            sender.unsent.append(Piece(entry, mask, 0, "", None, True))
+            self._queue([Piece(entry, mask)])
             return
-        found = order.route(keys, mask, sender.capacity)
+        found = self._outstanding.route(keys, mask, sender.capacity.of)
         for consumer, part in found.sent.items():
             sender.send(consumer, entry, part, 0, "", keys)
             if consumer.allows_out_of_order:
                 self._keep_chunks_together(entry, keys)
         if found.unrestricted:
-            sender.unsent.append(Piece(entry, found.unrestricted, 0, "", keys, True))
+            self._queue([Piece(entry, found.unrestricted, keys=keys)])
         if found.aside:
             self._set_aside(entry, keys, found.aside, NEVER_FAILED)
-            self._recheck_waiting |= order.fifo
+            self._recheck_waiting |= self._order.fifo
+
+    def _queue(self, pieces: list[Piece]) -> None:
+        self._outstanding.queue_last(pieces, is_queue=self._sender.is_queue)
 
     def _keys_of(self, entry: StoredEntry) -> Keys | None:
-        """Return the key of each message in the entry, or None if it has no keys.
-
-        An entry that cannot be decoded also gives None. It is then delivered, so that the consumer
-        sees the error.
-        """
+        """Return the key of each message, or None if the entry has none or cannot be decoded."""
+        opened = self._sender.opened
+        if self._order.ranges is None:
+            return keys_of(entry, opened.view)
         try:
-            view = self._sender.opened.view(entry)
-            return view.keys() if self._order.ranges is None else range_keys(view)
+            return range_keys(opened.view(entry))
         except InvalidFrame:
             return None
 
@@ -279,25 +296,11 @@ class OrderedTurn:
             self._recheck_waiting = True
         if mask == keyed:
             return None
-        return Piece(entry, mask & ~keyed, history.count, history.reason, keys, True)
+        return Piece(entry, mask & ~keyed, history.count, history.reason, keys)
 
     def _set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: History) -> None:
-        sender, key = self._sender, (entry.ledger_id, entry.entry_id)
-        holder: WaitingEntry = sender.waiting.entry(key, entry.first_ordinal, entry.count, keys)
-        failed_before = history.count > 0 or history.holds
-        sender.waiting.add(
-            holder,
-            mask,
-            history.count,
-            history.reason,
-            Wait.TURN if failed_before else Wait.KEY,
-            ordered=True,
-        )
-        if history.holds:
-            self._order.kept(entry.first_ordinal, keys, mask, holder, failed=True, now=True)
-        else:
-            self._order.set_aside(entry.first_ordinal, keys, mask, holder, fresh=not failed_before)
-        sender.cache.put(entry)
+        self._outstanding.set_aside(entry, keys, mask, history)
+        self._sender.cache.put(entry)
 
     def _reroute_unsent(self) -> None:
         """Route the unsent messages again.
@@ -306,17 +309,13 @@ class OrderedTurn:
         """
         if self._order.sticky or not len(self._order):
             return
-        sender = self._sender
-        pieces, sender.unsent = sender.unsent, deque()
-        for piece in pieces:
+        for piece in self._outstanding.take_unsent():
             if piece.keys is None:
-                sender.unsent.append(piece)
+                self._queue([piece])
                 continue
-            entry = piece.entry
-            found = self._order.route(piece.keys, piece.mask, sender.capacity)
+            found = self._outstanding.route(piece.keys, piece.mask, self._sender.capacity.of)
             if found.unrestricted:
-                sender.unsent.append(piece._replace(mask=found.unrestricted))
+                self._queue([piece._replace(mask=found.unrestricted)])
             if found.aside:
-                self._set_aside(
-                    entry, piece.keys, found.aside, History(piece.redelivered, reason=piece.reason)
-                )
+                history = History(piece.redelivered, reason=piece.reason)
+                self._set_aside(piece.entry, piece.keys, found.aside, history)

@@ -7,7 +7,14 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from broker.topic.dispatch.ring import Ring
+from broker.topic.dispatch.picker import RoundRobinPicker
+
+
+class Consumer(int):
+    priority_level = 0
+    permits = 1
+    closed = False
+
 
 CHANGES = st.lists(
     st.one_of(
@@ -25,21 +32,21 @@ CHANGES = st.lists(
 @given(CHANGES)
 def test_nobody_who_can_take_something_is_passed_over(changes: list[tuple[str, int]]) -> None:
     """Between two turns of one consumer, every other that was able all the time has had one."""
-    ring: Ring[int] = Ring()
+    picker = RoundRobinPicker()
     able = set(range(20))
     for consumer in range(20):
-        ring.offer(consumer)
+        picker.offer(Consumer(consumer))
     since: dict[int, set[int]] = {}  # who has had a turn since this one's, and who was not able
     members = set(range(20))
 
     for what, number in changes:
         if what == "serve":
             for _ in range(number):
-                consumer = ring.first(able.__contains__)
+                consumer = picker.first(able.__contains__)
                 assert (consumer is None) == (not able & members)
                 if consumer is None:
                     break
-                ring.served(consumer)
+                picker.served(consumer)
                 if consumer in since:
                     assert (able & members) - {consumer} <= since[consumer]
                 for passed in since.values():
@@ -48,14 +55,14 @@ def test_nobody_who_can_take_something_is_passed_over(changes: list[tuple[str, i
         elif what == "join" and number not in members:
             members.add(number)
             able.add(number)
-            ring.offer(number)
+            picker.offer(Consumer(number))
             for passed in since.values():
                 passed.add(number)  # the last in turn: the others go before it
         elif what == "leave":
             members.discard(number)
             able.discard(number)
             since.pop(number, None)
-            ring.leave(number)
+            picker.leave(Consumer(number))
         elif what == "pause":
             able.discard(number)
             for passed in since.values():
@@ -65,24 +72,24 @@ def test_nobody_who_can_take_something_is_passed_over(changes: list[tuple[str, i
                 for passed in since.values():
                     passed.add(number)
             able.add(number)
-            ring.offer(number)
+            picker.offer(Consumer(number))
 
 
 def test_a_join_or_leave_of_one_of_twenty_skips_none_of_the_others() -> None:
     for change in range(20):
         for turn in range(20):
-            ring: Ring[int] = Ring()
+            picker = RoundRobinPicker()
             for consumer in range(20):
-                ring.offer(consumer)
+                picker.offer(Consumer(consumer))
             served = []
             for number in range(60):
                 if number == turn:
-                    ring.leave(change)
+                    picker.leave(Consumer(change))
                 if number == turn + 7:
-                    ring.offer(100)
-                consumer = ring.first(lambda _: True)
+                    picker.offer(Consumer(100))
+                consumer = picker.first(lambda _: True)
                 assert consumer is not None
-                ring.served(consumer)
+                picker.served(consumer)
                 served.append(consumer)
             for stayed in set(range(20)) - {change}:
                 turns = [n for n, consumer in enumerate(served) if consumer == stayed]
@@ -91,9 +98,9 @@ def test_a_join_or_leave_of_one_of_twenty_skips_none_of_the_others() -> None:
 
 
 def test_idle_consumers_cost_nothing_once_their_turn_has_come() -> None:
-    ring: Ring[int] = Ring()
+    picker = RoundRobinPicker()
     for consumer in range(1_000):
-        ring.offer(consumer)
+        picker.offer(Consumer(consumer))
     asked: list[int] = []
 
     def able(consumer: int) -> bool:
@@ -101,7 +108,7 @@ def test_idle_consumers_cost_nothing_once_their_turn_has_come() -> None:
         return consumer == 999
 
     for _ in range(10):
-        assert ring.first(able) == 999
-        ring.served(999)
+        assert picker.first(able) == 999
+        picker.served(Consumer(999))
 
     assert len(asked) == 1_000 + 9
