@@ -35,6 +35,7 @@ RELEASED_CLIENTS: Final = {
     "last-release": "magnetar",
     "last-release-pulsar-client": "pulsar",
     "last-release-kafka-client": "kafka",
+    "last-release-rabbitmq-client": "rabbitmq",
 }
 """The systems that run an earlier revision of Magnetar, and their clients."""
 WARM_UP_SECONDS: Final = 6.0
@@ -98,10 +99,14 @@ def warm_up_client(run: Measure, system: System, workloads: Sequence[Workload]) 
 
 
 def seconds_of(workload: Workload, arguments: argparse.Namespace) -> float:
-    """Return the length of one measurement. A paced one lasts until all rounds have a p99."""
+    """Return the length of one measurement. A paced one lasts until all rounds have a p99.
+
+    With several subscriptions, that is the p99 of the deliveries, and not of the confirmations.
+    """
     if not workload.rate:
         return arguments.seconds
-    needed_s = report.MIN_P99_SAMPLES / workload.rate / arguments.rounds
+    samples_per_s = workload.rate * max(workload.subscriptions, 1)
+    needed_s = report.MIN_P99_SAMPLES / samples_per_s / arguments.rounds
     return max(arguments.seconds, math.floor(needed_s) + 1)
 
 

@@ -16,8 +16,7 @@ class Workload:
     """A load from producers, and from `consumers` consumers on each of `subscriptions`.
 
     The producers together keep `window` messages unconfirmed or, if `rate` is set, send that many
-    per second. With several partitions, messages cycle through `KEYS` keys. With several topics,
-    each has one producer.
+    per second. With several topics, each has one producer and all the subscriptions.
     """
 
     name: str
@@ -36,6 +35,8 @@ class Workload:
     consumers: int = 1
     acknowledges_each: bool = False
     """Whether consumers acknowledge each message, or else cumulatively."""
+    keeps_key_order: bool = False
+    """Whether the consumers of a subscription share it as Key_Shared."""
     max_unconsumed: int = 20_000
     """Producers pause this many messages ahead, so that they cannot take the consumers' CPU."""
     drained: bool = False
@@ -46,6 +47,11 @@ class Workload:
     def has_latencies(self) -> bool:
         """Whether latencies mean more than the length of the producers' own queue."""
         return bool(self.rate) or self.window <= self.producers
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether messages cycle through `KEYS` keys."""
+        return self.partitions > 1 or self.keeps_key_order
 
     def topic_names(self, prefix: str) -> list[str]:
         return [prefix, *(f"{prefix}-{number}" for number in range(1, self.topics))]
@@ -110,6 +116,18 @@ _ALL: Final = (
         skipped_clients=("kafka",),
     ),
     Workload(
+        "key-shared",
+        "Key_Shared with 32 consumers",
+        window=1_000,
+        has_batches=False,
+        subscriptions=1,
+        consumers=32,
+        acknowledges_each=True,
+        keeps_key_order=True,
+        max_unconsumed=5_000,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
+    Workload(
         "fan-out",
         "fan-out to 100 subscriptions",
         window=100,
@@ -117,6 +135,29 @@ _ALL: Final = (
         subscriptions=100,
         acknowledges_each=True,
         max_unconsumed=200,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
+    Workload(
+        "slow-fan-out",
+        "fan-out to 100 subscriptions at 50 per second",
+        window=100,
+        rate=50,
+        has_batches=False,
+        subscriptions=100,
+        acknowledges_each=True,
+        max_unconsumed=200,
+        skipped_clients=("kafka", "rabbitmq"),
+    ),
+    Workload(
+        "100-topics",
+        "single messages on 100 topics with three subscriptions each",
+        topics=100,
+        producers=100,
+        window=100,
+        has_batches=False,
+        subscriptions=3,
+        acknowledges_each=True,
+        max_unconsumed=1_000,
         skipped_clients=("kafka", "rabbitmq"),
     ),
 )

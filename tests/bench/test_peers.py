@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import json
+from argparse import Namespace
 from types import SimpleNamespace
 
 import pytest
 
 from bench.peers import report
+from bench.peers.__main__ import seconds_of
 from bench.peers.bottleneck import limit_of
 from bench.peers.clients.sdk import Load
 from bench.peers.counters import Counter, Phase, open_counters
-from bench.peers.workloads import Workload
+from bench.peers.workloads import WORKLOADS, Workload
 
 IDLE = {
     "server_cpu_us": 10,
@@ -54,6 +56,24 @@ async def test_the_load_keeps_its_window_and_counts_every_confirmation(tmp_path)
 
     assert (producer.most_unconfirmed, len(set(producer.keys))) == (5, 50)
     assert open_counters(tmp_path / "counters")[Counter.CONFIRMED] == 50
+
+
+@pytest.mark.parametrize(("keeps_key_order", "keys"), [(True, 50), (False, 1)])
+async def test_messages_to_one_partition_have_keys_only_for_key_shared(
+    tmp_path, keeps_key_order, keys
+):
+    counters = open_counters(tmp_path / "counters")
+    producer = Confirming(counters)
+    workload = Workload("test", "test", window=5, keeps_key_order=keeps_key_order)
+
+    await Load(workload, counters, [producer.send]).run()
+
+    assert len(set(producer.keys)) == keys
+
+
+@pytest.mark.parametrize(("name", "seconds"), [("paced", 7), ("slow-fan-out", 3)])
+def test_a_paced_run_lasts_until_its_deliveries_have_a_p99(name, seconds):
+    assert seconds_of(WORKLOADS[name], Namespace(seconds=3, rounds=5)) == seconds
 
 
 async def test_a_refused_message_fails_the_load(tmp_path):

@@ -14,7 +14,7 @@ from array import array
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import cycle, islice
+from itertools import cycle, islice, product
 from pathlib import Path
 from typing import Any, Final
 
@@ -61,7 +61,7 @@ class Load:
     async def run(self) -> None:
         workload = self._workload
         counters = self._counters
-        keys = cycle([f"key-{key}" for key in range(KEYS)] if workload.partitions > 1 else [None])
+        keys = cycle([f"key-{key}" for key in range(KEYS)] if workload.has_keys else [None])
         payload = os.urandom(workload.size_bytes)
         due_s = time.monotonic()
         while (phase := counters[Counter.PHASE]) < Phase.STOPPING and not self._errors:
@@ -145,12 +145,14 @@ async def consume(
             else:
                 consumer.acknowledge_cumulative(messages[-1])
 
-    kind = ConsumerType.Shared if workload.consumers > 1 else ConsumerType.Exclusive
+    shared = ConsumerType.KeyShared if workload.keeps_key_order else ConsumerType.Shared
+    kind = shared if workload.consumers > 1 else ConsumerType.Exclusive
+    numbers = [*range(workload.subscriptions)] * workload.consumers
     async with asyncio.TaskGroup() as group:
         tasks = []
-        for number in [*range(workload.subscriptions)] * workload.consumers:
+        for name, number in product(workload.topic_names(topic), numbers):
             consumer = await client.subscribe(
-                topic,
+                name,
                 f"{SUBSCRIPTION}-{number}" if number else SUBSCRIPTION,
                 consumer_type=kind,
                 initial_position=InitialPosition.Earliest,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -33,9 +32,6 @@ _PACKAGES: Final = ("client", *SERVER_PACKAGES)
 def running(folder: Path, client: str = "magnetar") -> Iterator[list[System]]:
     """Run this tree's servers for the SDK, or for the client that a peer is measured with."""
     with _cluster(folder, f"Magnetar{WITH_CLIENT[client]}", __version__, {}, client) as system:
-        if client == "rabbitmq":
-            queue = partial(quorum_queue, system.address)
-            system = replace(system, topic=queue)
         yield [system]
 
 
@@ -84,9 +80,9 @@ def _cluster(
         )
         client = stack.enter_context(sync.Client(cluster.service_url))
         pids = [zookeeper.pid, *(child.pid for child in cluster.children.values())]
-        topic = partial(_topic, client)
         urls = {"pulsar": cluster.pulsar_url, "kafka": cluster.kafka_servers}
         url = cluster.amqp_url() if kind == "rabbitmq" else urls.get(kind, cluster.service_url)
+        topic = partial(quorum_queue, url) if kind == "rabbitmq" else partial(_topic, client)
         brokers = [cluster.children[one].pid for one in cluster.broker_names]
         yield System(
             name, version, kind, url, pids, topic, environment=variables, broker_pids=brokers

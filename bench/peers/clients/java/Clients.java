@@ -10,7 +10,7 @@ interface Clients extends AutoCloseable {
     Producer openProducer() throws Exception;
 
     /** Starts a consumer that passes each message to `Run.consumed`, and acknowledges it. */
-    void subscribe(String subscription) throws Exception;
+    void subscribe(String topic, String subscription) throws Exception;
 
     /** Without `acknowledges_each`, a consumer acknowledges this many messages cumulatively. */
     int ACKNOWLEDGED_TOGETHER = 500;

@@ -38,7 +38,7 @@ final class KafkaClients implements Clients {
         return (key, body, done) -> producer.send(new ProducerRecord<>(topic, key, body), (place, error) -> done.accept(error));
     }
 
-    public void subscribe(String subscription) {
+    public void subscribe(String topic, String subscription) {
         Map<String, Object> settings = Map.of(
                 "bootstrap.servers", run.text("address"),
                 "group.id", subscription + "-" + topic,

@@ -46,7 +46,7 @@ public final class Load {
         int window = run.number("window");
         for (int slot = 0; slot < window; slot++) free.add(producers.get(slot % producers.size()));
         var keys = new String[run.number("keys")];
-        for (int at = 0; at < keys.length && run.number("partitions") > 1; at++) keys[at] = "key-" + at;
+        for (int at = 0; at < keys.length && run.flag("has_keys"); at++) keys[at] = "key-" + at;
         var payload = new byte[run.number("size_bytes")];
         new Random(1).nextBytes(payload);
         int rate = run.number("rate");
@@ -84,7 +84,9 @@ public final class Load {
     private static void consume(Run run, Clients clients) throws Exception {
         for (int number = 0; number < run.number("subscriptions"); number++) {
             String name = run.text("subscription") + (number == 0 ? "" : "-" + number);
-            for (int opened = 0; opened < run.number("consumers"); opened++) clients.subscribe(name);
+            for (int topic = 0; topic < run.number("topics"); topic++) {
+                for (int opened = 0; opened < run.number("consumers"); opened++) clients.subscribe(run.topic(topic), name);
+            }
         }
         run.setState(Run.READY);
         while (run.get(Run.PHASE) != Run.ENDED) Thread.sleep(100);

@@ -17,8 +17,7 @@ final class PulsarClients implements Clients {
     }
 
     public Producer openProducer() throws Exception {
-        int number = producers++ % run.number("topics");
-        String topic = run.text("topic") + (number == 0 ? "" : "-" + number);
+        String topic = run.topic(producers++ % run.number("topics"));
         var producer = client.newProducer().topic(topic).enableBatching(run.flag("has_batches")).create();
         return (key, body, done) -> {
             var message = producer.newMessage().value(body);
@@ -27,13 +26,14 @@ final class PulsarClients implements Clients {
         };
     }
 
-    public void subscribe(String subscription) throws Exception {
+    public void subscribe(String topic, String subscription) throws Exception {
         boolean acknowledgesEach = run.flag("acknowledges_each");
         var received = new AtomicLong();
+        var shared = run.flag("keeps_key_order") ? SubscriptionType.Key_Shared : SubscriptionType.Shared;
         client.newConsumer()
-                .topic(run.text("topic"))
+                .topic(topic)
                 .subscriptionName(subscription)
-                .subscriptionType(run.number("consumers") > 1 ? SubscriptionType.Shared : SubscriptionType.Exclusive)
+                .subscriptionType(run.number("consumers") > 1 ? shared : SubscriptionType.Exclusive)
                 .subscriptionInitialPosition(SubscriptionInitialPosition.Earliest)
                 .messageListener((consumer, message) -> {
                     run.consumed(message.getData());

@@ -39,7 +39,7 @@ final class RabbitMqClients implements Clients {
         };
     }
 
-    public void subscribe(String subscription) throws Exception {
+    public void subscribe(String queue, String subscription) throws Exception {
         Channel channel = connection.createChannel();
         boolean acknowledgesEach = run.flag("acknowledges_each");
         channel.basicQos(acknowledgesEach ? 250 : 2_000);

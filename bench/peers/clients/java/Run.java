@@ -45,6 +45,7 @@ final class Run {
     String text(String name) { return values.get(name); }
     int number(String name) { return Integer.parseInt(text(name)); }
     boolean flag(String name) { return text(name).equals("True"); }
+    String topic(int number) { return text("topic") + (number == 0 ? "" : "-" + number); }
     boolean isProducer() { return text("role").equals("producer"); }
 
     long get(int counter) { return (long) LONGS.getVolatile(counters, 8 * counter); }

@@ -37,6 +37,7 @@ class JavaClients:
             "topic": topic,
             "subscription": SUBSCRIPTION,
             "keys": KEYS,
+            "has_keys": load.has_keys,
             "has_latencies": load.has_latencies,
             "counters": counters,
         }
