@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress, count
+from typing import Final
 
 from magnetar.entry.encode import Columns, encode_batch
 from magnetar.entry.layout import COLUMNS, Flag
 from magnetar.entry.view import EntryView
 from magnetar.errors import InvalidArgument
 
+_DIGIT_VALUES: Final = bytes(code == ord("1") for code in range(256))
+
 
 def indexes_of(bits: int) -> list[int]:
     """Return the indexes of the set bits in ascending order, in linear time."""
-    return [index for index, bit in enumerate(reversed(f"{bits:b}")) if bit == "1"]
+    return [*compress(count(), f"{bits:b}".encode().translate(_DIGIT_VALUES)[::-1])]
 
 
 def select(
