@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
+from broker.cluster.links.deliveries import Deliveries, decode_deliveries
 from broker.cluster.links.link_pb2 import Empty, Open, Request, Response
 from broker.cluster.links.session import OpenLink, Stream
 from broker.settings import ExchangeLimits
@@ -85,12 +86,14 @@ class Link(ABC):
         """Handle an owner's acceptance. The pending requests have been sent again."""
 
     @abstractmethod
-    def received(self, response: Response) -> None:
-        """Handle a response without a request."""
-
-    @abstractmethod
     def ended(self, error: MagnetarError) -> None:
         """Handle the end of the link. The pending requests have already failed with `error`."""
+
+    def received(self, response: Response) -> None:  # noqa: B027
+        """Handle a response that has neither a request nor deliveries."""
+
+    def delivered(self, deliveries: Deliveries) -> None:  # noqa: B027
+        """Handle the entries for one of the link's consumers."""
 
     def broken(self, error: MagnetarError) -> None:  # noqa: B027
         """Handle the end of a stream that an owner had accepted."""
@@ -209,10 +212,13 @@ class Link(ABC):
             if not broken.done():
                 broken.set_result(error)
 
-        def on_response(response: Response) -> None:
+        def on_response(response: Response | Deliveries) -> None:
             if broken.done() or self.error is not None:
                 return
             self._missed_pings = 0
+            if isinstance(response, Deliveries):
+                self.delivered(response)
+                return
             error = to_exception(Error.FromString(response.error)) if response.error else None
             if error is not None and response.id in (0, open_id):
                 on_broken(error)
@@ -221,6 +227,8 @@ class Link(ABC):
                 for request, _ in self._pending.values():
                     self.send(request)
                 self.opened(response)
+            elif response.deliveries:
+                self.delivered(decode_deliveries(response))
             elif not response.id:
                 self.received(response)
             elif (pending := self._pending.pop(response.id, None)) is not None:

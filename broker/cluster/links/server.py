@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 
 from broker.cluster.catalog.topic_lifecycle import TopicLifecycle
+from broker.cluster.links.deliveries import Deliveries, encode_deliveries
 from broker.cluster.links.link_pb2 import Open, Response
 from broker.cluster.links.session import Acceptor, Handler, LinkSession, Respond
 from broker.cluster.topic_locator import TopicLocator
@@ -71,17 +72,22 @@ class LinkServer:
             )
         return "" if found.here else found.owner_address
 
-    def accept(self, respond: Respond) -> LinkSession:
-        """Start the owner's end of a stream. Its first request must be an `Open`."""
+    def accept(self, send: Callable[[Response], None]) -> LinkSession:
+        """Start the owner's end of another broker's stream, whose first request is an `Open`."""
+
+        def respond(response: Response | Deliveries) -> None:
+            send(encode_deliveries(response) if isinstance(response, Deliveries) else response)
+
         return LinkSession(respond, self._open)
 
     def accept_own(self, respond: Respond) -> LinkSession:
         """Accept a link of this broker. Responses arrive in a later turn of the event loop."""
+        loop = asyncio.get_running_loop()
 
-        def respond_soon(response: Response) -> None:
-            asyncio.get_running_loop().call_soon(respond, response)
+        def respond_soon(response: Response | Deliveries) -> None:
+            loop.call_soon(respond, response)
 
-        return self.accept(respond_soon)
+        return LinkSession(respond_soon, self._open)
 
     async def _open(self, request: Open, session: LinkSession) -> Handler:
         self.locator.membership.check_serving()

@@ -9,13 +9,14 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import NoReturn, Protocol
 
 from broker.api.requests import OnEnded
+from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link_pb2 import Open, Request, Response
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.wire.errors import to_error
 from serverlib.runtime.cycles import free_when_unused
 
-Respond = Callable[[Response], None]
+Respond = Callable[[Response | Deliveries], None]
 Later = Coroutine[object, object, Response]
 
 _log = logging.getLogger(__name__)
@@ -82,7 +83,7 @@ class LinkSession:
             self._requests.append(request)
             self._arrived.wake()
 
-    def respond(self, response: Response) -> None:
+    def respond(self, response: Response | Deliveries) -> None:
         """Send a response, unless the session is closed."""
         if not self.closed:
             self._respond(response)

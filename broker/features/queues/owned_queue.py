@@ -237,7 +237,12 @@ class OwnedQueue:
 
     def wake(self) -> None:
         """Check the rules, because messages have arrived, left or returned, or a consumer left."""
-        if (queue := self.queue).rules.limits_length or queue.has_timers:
+        self._current_overrides()
+        self.wake_by_known_rules()
+
+    def wake_by_known_rules(self) -> None:
+        """Like `wake`, during a turn of dispatch, which has just asked for the latest policies."""
+        if self._queue.rules.limits_length or self._queue.has_timers:
             self._woken.set()
 
     def maintain(self) -> None:
@@ -363,10 +368,11 @@ class OwnedQueue:
         """Set a consumer's permits from its limit, unless it is removed or inactive."""
         self._clear_expected_credit(consumer)
         session, first = consumer.session, next(iter(self._consumers), None)
+        declared = self._queue.declared  # no policy sets the type or a single active consumer
         if (consumer is first and not self._leaving) or (
-            consumer in self._consumers and not self.rules.single_active_consumer
+            consumer in self._consumers and not declared.single_active_consumer
         ):
-            if not session.has_permits and self.rules.queue_type == QUORUM:
+            if declared.queue_type == QUORUM and not session.has_permits:
                 # In a classic queue, a full consumer keeps its place until a message passes it.
                 self.operations.serve_last(session)
             session.revoke_permits()

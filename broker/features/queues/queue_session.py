@@ -10,6 +10,7 @@ from typing import Final
 
 from broker.api.requests import Delivery, MessagePosition, OpenConsumer, SubscriptionKind
 from broker.cluster.links import link_pb2 as pb
+from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.session import Later, LinkSession
 from broker.features.queues.owned_queue import LinkedConsumer, OwnedQueue
 from broker.features.queues.routing.deaths import Reason
@@ -38,6 +39,9 @@ GET_TIMEOUT_S: Final = 5.0
 GET_OFFLOADED_S: Final = 10.0
 """How much longer `basic.get` waits for the object store."""
 ALL_AGES_MS: Final = -(1 << 40)
+# Looking up the members of a protobuf enum is slow.
+ACKNOWLEDGE: Final = pb.Outcome.ACKNOWLEDGE
+REQUEUE: Final = pb.Outcome.REQUEUE
 
 
 class QueueSession:
@@ -226,33 +230,29 @@ class QueueSession:
         self._queue.remove(consumer)
 
     def _credit(self, credit: pb.Credit) -> None:
-        if (consumer := self._consumers.get(credit.consumer)) is not None:
+        if (consumer := self._consumers.get(number := credit.consumer)) is not None:
             consumer.limit = credit.limit
-            self._received_bytes[credit.consumer] = credit.received_bytes
+            self._received_bytes[number] = credit.received_bytes
             self._queue.apply_credit(consumer)
 
     def _deliver(self, number: int, deliveries: list[Delivery]) -> None:
-        response, below = pb.Response(consumer=number), self._queue.redelivered_below
+        queue = self._queue
+        below = queue.redelivered_below
+        now_ms = queue.clock.wall_ms()
+        redelivered = []
+        size_bytes = 0
         for one in deliveries:
             is_old = bool(below) and parse_prefix(one.entry)[0].first_ordinal < below
-            response.deliveries.add(
-                ledger_id=one.ledger_id,
-                entry_id=one.entry_id,
-                entry=one.entry,
-                skip=one.skip,
-                picked=one.picked,
-                epoch=one.epoch,
-                redelivered=is_old or one.redelivery_count > 0,
-                delivery_count=one.redelivery_count,
-            )
+            redelivered.append(is_old or one.redelivery_count > 0)
+            size_bytes += len(one.entry)
             if one.redelivery_count:
-                self._queue.last_redelivery = one.redelivery_count, self._queue.clock.wall_ms()
-            if number != GETTER:
-                self._sent_bytes[number] = self._sent_bytes.get(number, 0) + len(one.entry)
+                queue.last_redelivery = one.redelivery_count, now_ms
+        if number != GETTER:
+            self._sent_bytes[number] = self._sent_bytes.get(number, 0) + size_bytes
         if (consumer := self._consumers.get(number)) is not None:
-            consumer.last_delivery_ms = self._queue.clock.wall_ms()
-        self._session.respond(response)
-        self._queue.wake()
+            consumer.last_delivery_ms = now_ms
+        self._session.respond(Deliveries(number, deliveries, redelivered, size_bytes))
+        queue.wake_by_known_rules()
 
     def _cancel(self, number: int, *, is_leaving: bool = False) -> pb.Response | Later:
         if (consumer := self._consumers.get(number)) is None:
@@ -278,29 +278,30 @@ class QueueSession:
     async def _settle(self, settle: pb.Settle) -> None:
         """Acknowledge and reject by position, so that it works for an earlier owner's messages."""
         acknowledged = []
+        has_requeued = False
         for one in settle.outcomes:
+            kind = one.kind
+            has_requeued |= kind == REQUEUE
             mask = int.from_bytes(one.mask, "little")
             position = MessagePosition(one.ledger_id, one.entry_id, -1, mask, one.epoch)
             if one.delivery_count and self._queue.redelivered_below:
                 await self._count_earlier_delivery(position, one.delivery_count)
-            consumer = self._consumers.get(one.consumer)
-            if one.kind == pb.Outcome.REJECT:
-                await self._reject_soon(consumer, position)
-            elif one.kind == pb.Outcome.ACKNOWLEDGE:
+            if kind == ACKNOWLEDGE:
                 acknowledged.append(position)
-            elif consumer is not None:
-                if one.kind == pb.Outcome.UNUSED:
+            elif kind == pb.Outcome.REJECT:
+                await self._reject_soon(self._consumers.get(one.consumer), position)
+            elif (consumer := self._consumers.get(one.consumer)) is not None:
+                if kind == pb.Outcome.UNUSED:
                     self._queue.operations.return_unused(consumer.session, position)
                 else:
                     self._queue.requeued(consumer, mask.bit_count())
-                    consumer.session.negative([position], counted=one.kind == pb.Outcome.REQUEUE)
+                    consumer.session.negative([position], counted=kind == REQUEUE)
                 self._queue.wake()
         if acknowledged:
             self._acknowledge(acknowledged)
         if self._cancelled:
             self._close_finished()
         self._queue.settled()
-        has_requeued = any(one.kind == pb.Outcome.REQUEUE for one in settle.outcomes)
         # A quorum queue first delivers the requeued messages.
         if has_requeued and self._queue.rules.queue_type == CLASSIC:
             with suppress(MagnetarError):  # the timer tries again

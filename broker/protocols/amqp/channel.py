@@ -8,6 +8,7 @@ from typing import Any
 
 from broker.api.refusal import Refusal
 from broker.api.requests import CredentialsEnded, LoginOutdated
+from broker.features.queues.queue_session import ACKNOWLEDGE
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.consuming import Consuming
 from broker.protocols.amqp.declarations import Declarations
@@ -60,11 +61,19 @@ class Channel:
 
     def handle(self, method: Method, values: list[Any]) -> Awaitable[None]:
         """Return the work for a method. Raises Refusal if the method is not allowed here."""
-        if self.publishing.incoming is not None:
-            raise Refusal(Code.UNEXPECTED_FRAME, f"expected content, not {method.name}")
+        self._check_no_content_is_due(method)
         if (handler := self._handlers.get(method)) is None:
             raise Refusal(Code.COMMAND_INVALID, f"a client cannot send {method.name} on a channel")
         return handler(*values)
+
+    def acknowledge(self, tags: list[tuple[int, int]]) -> None:
+        """Handle consecutive frames of `basic.ack`, each given as its tag and its flags."""
+        self._check_no_content_is_due(Method.BASIC_ACK)
+        self.consuming.answer(tags, ACKNOWLEDGE)
+
+    def _check_no_content_is_due(self, method: Method) -> None:
+        if self.publishing.incoming is not None:
+            raise Refusal(Code.UNEXPECTED_FRAME, f"expected content, not {method.name}")
 
     def fail(self, error: MagnetarError, method: Method | None = None) -> None:
         """Close the channel, or the connection if the error calls for that."""

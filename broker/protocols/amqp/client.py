@@ -13,7 +13,7 @@ from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.names import queue_topic
 from broker.features.queues.routing.table import Table
 from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
-from broker.protocols.amqp.methods import Method, content_frames, method_frame
+from broker.protocols.amqp.methods import Method, content_frames, delivery_frames, method_frame
 from broker.protocols.credentials import ConnectionCredentials
 from broker.protocols.tcp_port import UnsentBytes, WriteBuffer, certificate_of, register
 from broker.service.broker import Broker
@@ -106,10 +106,22 @@ class Client:
 
     def send_message(self, channel: int, message: Message, method: Method, *values: Any) -> None:
         """Write a method frame, followed by the message's header and body frames."""
-        self.send_content(channel, method_frame(channel, method, *values), message)
-
-    def send_content(self, channel: int, first_frame: bytes, message: Message) -> None:
-        """Like `send_message`, with a method frame that is already encoded."""
         self.traffic.count_out(1, len(message.body))
         parts = content_frames(channel, message, self.max_frame_bytes)
-        self._outgoing.write(b"".join([first_frame, *parts]))
+        self._outgoing.write(b"".join([method_frame(channel, method, *values), *parts]))
+
+    def send_deliveries(
+        self,
+        channel: int,
+        consumer_tag: str,
+        first_tag: int,
+        messages: list[Message],
+        redelivered: list[bool],
+    ) -> None:
+        """Write `basic.deliver` and the content of each message."""
+        self.traffic.count_out(len(messages), sum([len(one.body) for one in messages]))
+        self._outgoing.write(
+            delivery_frames(
+                channel, consumer_tag, first_tag, messages, redelivered, self.max_frame_bytes
+            )
+        )

@@ -6,6 +6,8 @@ import asyncio
 import logging
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final, NoReturn, cast
 
 from broker.api.refusal import Refusal
@@ -20,6 +22,7 @@ from broker.protocols.amqp.methods import (
     Method,
     Publishes,
     decode_method,
+    peek_acks,
     peek_publishes,
 )
 from broker.protocols.handler import HandlerContext
@@ -39,6 +42,7 @@ MISSED_HEARTBEATS: Final = 4
 """How many intervals, each half the heartbeat timeout, a client may be silent."""
 
 _CHANNEL_CLASS: Final = Method.CHANNEL_OPEN.ids[0]
+_TAG_AND_FLAGS: Final = itemgetter(1, 2)
 
 _log = logging.getLogger(__name__)
 _closings = LogThrottle()
@@ -46,6 +50,10 @@ _closings = LogThrottle()
 
 class _Disconnected(Exception):
     """The connection has ended, and no frame is left to handle."""
+
+
+def _not_open(channel: int) -> Refusal:
+    return Refusal(Code.CHANNEL_ERROR, f"channel {channel} is not open")
 
 
 class AmqpConnection(asyncio.Protocol):
@@ -256,7 +264,11 @@ class AmqpConnection(asyncio.Protocol):
             if not single_frames:
                 max_messages = (FRAMES_PER_TURN - frames) // FRAMES_PER_MESSAGE
                 found = peek_publishes(received, client.max_frame_bytes, max_messages)
-            if found is None:
+            if found is None and (acks := peek_acks(received, FRAMES_PER_TURN - frames)):
+                del received[: len(acks) * methods.ACK_FRAME.size]
+                self._acknowledge(acks)
+                frames += len(acks)
+            elif found is None:
                 await self._handle(*await self._next_frame())
                 frames, single_frames = frames + 1, max(single_frames - 1, 0)
             elif await self._publish_together(found):
@@ -269,6 +281,20 @@ class AmqpConnection(asyncio.Protocol):
             if frames >= FRAMES_PER_TURN:
                 frames = 0
                 await yield_to_loop()
+
+    def _acknowledge(self, acks: list[tuple[int, int, int]]) -> None:
+        """Handle frames of `basic.ack`, with one call for those that a channel sent in a row."""
+        self._method = Method.BASIC_ACK
+        for number, frames in groupby(acks, itemgetter(0)):
+            if self._failure is not None:
+                return
+            if (channel := self._channels.get(number)) is None:
+                raise _not_open(number)
+            if not channel.is_closing:
+                try:
+                    channel.acknowledge([*map(_TAG_AND_FLAGS, frames)])
+                except MagnetarError as error:
+                    channel.fail(error, self._method)
 
     async def _publish_together(self, found: Publishes) -> bool:
         """Return False if the frames must be handled one by one."""
@@ -299,7 +325,7 @@ class AmqpConnection(asyncio.Protocol):
             if method.ids[0] == _CHANNEL_CLASS and await self._opens_or_closes(number):
                 return
         if channel is None:
-            raise Refusal(Code.CHANNEL_ERROR, f"channel {number} is not open")
+            raise _not_open(number)
         if not channel.is_closing:
             try:
                 if method is None:

@@ -8,13 +8,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import groupby, takewhile
+from operator import itemgetter
 from typing import Any, Final
 
 from broker.access.rules import CONSUME
 from broker.api.refusal import Refusal
 from broker.cluster.links.link_pb2 import Attach, Outcome
 from broker.features.queues.exchanges.receiver import Held, Kind, Receiver
+from broker.features.queues.queue_session import ACKNOWLEDGE
 from broker.features.queues.requests import queue_resource
 from broker.features.queues.routing.message import Message
 from broker.features.queues.routing.table import decode_table
@@ -22,7 +24,7 @@ from broker.features.queues.routing.values import REPLY_PREFIX, REPLY_TO, Queue
 from broker.protocols.amqp.client import Client
 from broker.protocols.amqp.declarations import Declarations
 from broker.protocols.amqp.errors import Code
-from broker.protocols.amqp.methods import Method, deliver_frame
+from broker.protocols.amqp.methods import Method
 from broker.protocols.amqp.publishing import Publishing
 from magnetar.abridge import quoted
 from magnetar.errors import AlreadyClosed, ConsumerBusy, InvalidArgument, MagnetarError
@@ -53,8 +55,9 @@ class Consumer:
         self.number = self.unacknowledged = 0
         self.closed = False
 
-    def _room(self) -> int:
-        channel, room = self._channel, MAX_CREDIT
+    def _room(self, room: int) -> int:
+        """Reduce a number of messages to what both prefetch limits allow."""
+        channel = self._channel
         if self.closed:
             return 0
         if self.prefetch and not self.no_ack:
@@ -65,19 +68,23 @@ class Consumer:
 
     def credit(self) -> int:
         """Return the room under both prefetch limits, or 0 while the socket is full."""
-        return 0 if self._channel.client.is_write_paused else self._room()
+        return 0 if self._channel.client.is_write_paused else self._room(MAX_CREDIT)
 
-    def deliver(self, message: Message, held: Held) -> bool:
-        """Send a message to the client, or return False at a limit of prefetch or memory."""
-        if not self._room() or self._channel.client.unsent.is_full:
-            return False
+    def deliver(self, messages: list[Message], held: list[Held]) -> int:
+        """Send the messages that the limits of prefetch and memory allow. Return their number."""
         channel = self._channel
-        tag = channel.track(held, self, no_ack=self.no_ack)
-        if held.delivery_count:
-            message = held.with_delivery_count(message)
-        frame = deliver_frame(channel.number, self.tag, tag, held.is_redelivered, message)
-        channel.client.send_content(channel.number, frame, message)
-        return True
+        if channel.client.unsent.is_full or not (held := held[: self._room(len(held))]):
+            return 0
+        first_tag = channel.track(held, self, no_ack=self.no_ack)
+        messages = messages[: len(held)]
+        redelivered = [one.is_redelivered for one in held]
+        if any(redelivered):
+            messages = [
+                one.with_delivery_count(message) if one.delivery_count else message
+                for message, one in zip(messages, held, strict=True)
+            ]
+        channel.client.send_deliveries(channel.number, self.tag, first_tag, messages, redelivered)
+        return len(held)
 
     def cancelled(self, error: MagnetarError) -> None:
         """Handle the end of the consumer at the queue, such as by the queue's deletion."""
@@ -88,11 +95,16 @@ class Consumer:
         self._channel.fail(error)
 
 
-@dataclass(slots=True)
-class _Delivery:
-    held: Held
+@dataclass(eq=False, slots=True)
+class _Sent:
+    """What the messages that were sent together have in common."""
+
+    receiver: Receiver
     consumer: Consumer | None
-    sent_s: float
+    time_s: float
+
+
+_Delivery = tuple[Held, _Sent]
 
 
 class Consuming:
@@ -290,25 +302,30 @@ class Consuming:
             message, held = found
             if held.delivery_count:
                 message = held.with_delivery_count(message)
-            tag = self.track(held, None, no_ack=no_ack)
+            tag = self.track([held], None, no_ack=no_ack)
             fields = tag, held.is_redelivered, message.exchange, message.routing_key, remaining
             self.client.send_message(self.number, message, Method.BASIC_GET_OK, *fields)
 
     # --- outcomes
 
-    def track(self, held: Held, consumer: Consumer | None, *, no_ack: bool) -> int:
-        """Return the tag of a new delivery. With `no_ack`, acknowledge its message at once."""
-        self._last_tag += 1
+    def track(self, held: list[Held], consumer: Consumer | None, *, no_ack: bool) -> int:
+        """Return the first tag for new deliveries of one queue. `no_ack` acknowledges them now."""
+        first_tag = self._last_tag + 1
+        count = len(held)
+        receiver = held[0].receiver
+        self._last_tag += count
         if no_ack:
-            held.settle(Outcome.ACKNOWLEDGE)
-            return self._last_tag
-        self._deliveries[self._last_tag] = _Delivery(held, consumer, self._clock.monotonic_s())
-        self._sources[held.receiver] = self._sources.get(held.receiver, 0) + 1
+            receiver.settle(held, ACKNOWLEDGE)
+            return first_tag
+        sent = _Sent(receiver, consumer, self._clock.monotonic_s())
+        for tag, one in enumerate(held, first_tag):
+            self._deliveries[tag] = one, sent
+        self._sources[receiver] = self._sources.get(receiver, 0) + count
         self._watch_timeouts()
         if consumer is not None:
-            consumer.unacknowledged += 1
-            self.unacknowledged += 1
-        return self._last_tag
+            consumer.unacknowledged += count
+            self.unacknowledged += count
+        return first_tag
 
     def _watch_timeouts(self) -> None:
         if self._timeouts is None and not self._is_closed:
@@ -330,10 +347,10 @@ class Consuming:
 
     def _timed_out(self, shortest_ms: int) -> InvalidArgument | None:
         now_s = self._clock.monotonic_s()
-        for one in self._deliveries.values():
-            if (age_ms := 1000 * (now_s - one.sent_s)) < shortest_ms:
+        for _, sent in self._deliveries.values():
+            if (age_ms := 1000 * (now_s - sent.time_s)) < shortest_ms:
                 break
-            if (timeout_ms := one.held.receiver.rules.consumer_timeout) and age_ms >= timeout_ms:
+            if (timeout_ms := sent.receiver.rules.consumer_timeout) and age_ms >= timeout_ms:
                 return InvalidArgument(
                     f"delivery acknowledgement on channel {self.number} timed out after"
                     f" {timeout_ms:,} ms; acknowledge sooner, or raise the consumer timeout"
@@ -342,11 +359,11 @@ class Consuming:
 
     async def ack(self, tag: int, multiple: bool) -> None:
         """Acknowledge a delivery. `multiple` includes the earlier ones, or all if `tag` is 0."""
-        self._answered(tag, multiple, Outcome.ACKNOWLEDGE)
+        self.answer([(tag, multiple)], ACKNOWLEDGE)
 
     async def nack(self, tag: int, multiple: bool, requeue: bool) -> None:
         """Requeue or reject the deliveries that `ack` would select."""
-        self._answered(tag, multiple, Outcome.REQUEUE if requeue else Outcome.REJECT)
+        self.answer([(tag, multiple)], Outcome.REQUEUE if requeue else Outcome.REJECT)
 
     async def reject(self, tag: int, requeue: bool) -> None:
         await self.nack(tag, False, requeue)
@@ -356,34 +373,48 @@ class Consuming:
         if not requeue:
             raise Refusal(Code.NOT_IMPLEMENTED, "requeue=false is not supported; set it to true")
         deliveries, self._deliveries = self._deliveries, {}
-        self._settle([(tag, one, Outcome.REQUEUE) for tag, one in deliveries.items()])
+        self._settle(deliveries.values(), Outcome.REQUEUE)
         if responds:
             self.client.send(self.number, Method.BASIC_RECOVER_OK)
 
-    def _answered(self, tag: int, multiple: bool, kind: Kind) -> None:
-        deliveries = self._deliveries
-        if tag not in deliveries and not (multiple and not tag):
-            raise InvalidArgument(f"unknown delivery tag {tag}")
-        tags = [*takewhile(lambda one: not tag or one <= tag, deliveries)] if multiple else [tag]
-        outcomes = [(one, deliveries.pop(one), kind) for one in tags]
-        if self.transaction is None:
-            self._settle(outcomes)
-        else:
-            self.transaction += outcomes
+    def answer(self, tags: Iterable[tuple[int, int]], kind: Kind) -> None:
+        """Give deliveries an outcome. Each tag comes with flags, of which the lowest is `multiple`.
 
-    def _settle(self, outcomes: Iterable[tuple[int, _Delivery, Kind]]) -> None:
+        Raises InvalidArgument at an unknown tag. The tags before it keep their outcome.
+        """
+        deliveries = self._deliveries
+        answered: dict[int, _Delivery] = {}
+        try:
+            for tag, flags in tags:
+                if tag not in deliveries and (tag or not flags & 1):
+                    raise InvalidArgument(f"unknown delivery tag {tag}")
+                if flags & 1:
+                    for one in [*takewhile((tag or self._last_tag).__ge__, deliveries)]:
+                        answered[one] = deliveries.pop(one)
+                else:
+                    answered[tag] = deliveries.pop(tag)
+        finally:
+            if self.transaction is None:
+                self._settle(answered.values(), kind)
+            else:
+                self.transaction += [(tag, one, kind) for tag, one in answered.items()]
+
+    def _settle(self, deliveries: Iterable[_Delivery], kind: Kind) -> None:
+        together: dict[_Sent, list[Held]] = {}
+        for one, sent in deliveries:
+            together.setdefault(sent, []).append(one)
         freed: dict[Consumer, None] = {}
-        for _, delivery, kind in outcomes:
-            held, consumer = delivery.held, delivery.consumer
-            held.settle(kind)
-            if (left := self._sources.pop(held.receiver)) > 1:
-                self._sources[held.receiver] = left - 1
-            if held.receiver not in self._receivers:
+        for sent, held in together.items():
+            receiver = sent.receiver
+            receiver.settle(held, kind)
+            if left := self._sources.pop(receiver) - len(held):
+                self._sources[receiver] = left
+            if receiver not in self._receivers:
                 self._receivers = {one: None for one in self._receivers if one.is_settling}
-                self._receivers[held.receiver] = None
-            if consumer is not None:
-                consumer.unacknowledged -= 1
-                self.unacknowledged -= 1
+                self._receivers[receiver] = None
+            if (consumer := sent.consumer) is not None:
+                consumer.unacknowledged -= len(held)
+                self.unacknowledged -= len(held)
                 freed[consumer] = None
         self.offer(None if self.shared_prefetch else freed)
 
@@ -396,7 +427,8 @@ class Consuming:
     async def commit(self) -> None:
         """Apply the transaction's outcomes, and wait until they are durable."""
         assert self.transaction is not None
-        self._settle(self.transaction)
+        for kind, outcomes in groupby(self.transaction, itemgetter(2)):
+            self._settle([delivery for _, delivery, _ in outcomes], kind)
         self.transaction.clear()
         await self._settled()
 
@@ -427,4 +459,4 @@ class Consuming:
                 consumer.receiver.drop(consumer.number, is_leaving=True)
         self.roll_back()
         deliveries, self._deliveries = self._deliveries, {}
-        self._settle([(tag, one, Outcome.REQUEUE) for tag, one in deliveries.items()])
+        self._settle(deliveries.values(), Outcome.REQUEUE)

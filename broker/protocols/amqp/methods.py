@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 import struct
+from collections.abc import Sequence
 from contextlib import suppress
 from enum import Enum
 from functools import lru_cache
@@ -29,6 +31,9 @@ _EXCHANGE_AT: Final = FRAME_HEADER.size + 6
 """Where the frame of `basic.publish` has its exchange, which the routing key follows."""
 _CONTENT_START: Final = struct.Struct(">BHIHHQ")
 """A frame header, followed by the fixed fields of a content header."""
+ACK_FRAME: Final = struct.Struct(">xH8xQBx")
+"""The channel, the delivery tag and the flags in the frame of `basic.ack`."""
+_ACK_FRAMES: Final = re.compile(rb"(?:\x01(?!\0\0)..\0\0\0\x0d\0\x3c\0\x50.{9}\xce)+", re.DOTALL)
 _SIZES: Final = {"o": 1, "h": 2, "l": 4, "q": 8}
 
 
@@ -113,7 +118,8 @@ class Method(Enum):
 
 
 _BY_PREFIX: Final = {one.prefix: one for one in Method}
-_PUBLISH, _ACK, _DELIVER = Method.BASIC_PUBLISH, Method.BASIC_ACK, Method.BASIC_DELIVER
+_PUBLISH: Final = Method.BASIC_PUBLISH
+_DELIVER: Final = Method.BASIC_DELIVER
 MAX_CACHED_BYTES: Final = 600
 
 
@@ -123,9 +129,6 @@ def decode_method(payload: bytes) -> tuple[Method, list[Any]]:
         raise Refusal(Code.NOT_IMPLEMENTED, f"unknown method {payload[:4].hex()}")
     if method is _PUBLISH and len(payload) <= MAX_CACHED_BYTES:
         return method, [*_cached_fields(method, payload)]
-    if method is _ACK and len(payload) == 4 + _TAG_AND_FLAGS.size:
-        tag, flags = _TAG_AND_FLAGS.unpack_from(payload, 4)
-        return method, [tag, bool(flags & 1)]
     return method, _fields(method, payload)
 
 
@@ -175,17 +178,25 @@ def method_frame(channel: int, method: Method, *values: Any) -> bytes:
     return frame(METHOD, channel, payload)
 
 
-def deliver_frame(
-    channel: int, consumer_tag: str, tag: int, is_redelivered: bool, message: Message
+def delivery_frames(
+    channel: int,
+    consumer_tag: str,
+    first_tag: int,
+    messages: Sequence[Message],
+    redelivered: Sequence[bool],
+    max_frame_bytes: int,
 ) -> bytes:
-    """Encode `basic.deliver` as `method_frame` does, but faster."""
-    payload = (
-        _DELIVER.prefix
-        + _cached_string(consumer_tag)
-        + _TAG_AND_FLAGS.pack(tag, is_redelivered)
-        + address(message.exchange, message.routing_key)
-    )
-    return frame(METHOD, channel, payload)
+    """Encode `basic.deliver` and the content of each message, with consecutive delivery tags."""
+    head = _DELIVER.prefix + _cached_string(consumer_tag)
+    fixed_bytes = len(head) + _TAG_AND_FLAGS.size
+    parts: list[bytes] = []
+    for at, message in enumerate(messages):
+        target = address(message.exchange, message.routing_key)
+        start = FRAME_HEADER.pack(METHOD, channel, fixed_bytes + len(target))
+        tag = _TAG_AND_FLAGS.pack(first_tag + at, redelivered[at])
+        parts += start, head, tag, target, FRAME_END
+        parts += content_frames(channel, message, max_frame_bytes)
+    return b"".join(parts)
 
 
 def frame(kind: int, channel: int, payload: bytes | bytearray) -> bytes:
@@ -241,6 +252,12 @@ def peek_publishes(data: bytearray, max_frame_bytes: int, max_messages: int) -> 
             messages.append((method, properties, view[end - body_bytes : end].tobytes()))
             at = end + 1
     return Publishes(channel, messages, at) if messages else None
+
+
+def peek_acks(data: bytearray, max_frames: int) -> list[tuple[int, int, int]]:
+    """Return the fields of the well-formed `ACK_FRAME`s of channels at the start of `data`."""
+    found = _ACK_FRAMES.match(data, 0, max_frames * ACK_FRAME.size)
+    return [*ACK_FRAME.iter_unpack(found[0])] if found else []
 
 
 def content_frames(channel: int, message: Message, max_frame_bytes: int) -> list[bytes]:

@@ -195,7 +195,12 @@ class Consumer:
         is_over = self._queue == RANKED and self._clients.now_s() > self._world.ranked_until_s
         return 0 if is_over and not self._is_last else max(self._prefetch - self._holding, 0)
 
-    def deliver(self, message: Message, held: Held) -> bool:
+    def deliver(self, messages: list[Message], held: list[Held]) -> int:
+        for message, one in zip(messages, held, strict=True):
+            self._take(message, one)
+        return len(messages)
+
+    def _take(self, message: Message, held: Held) -> None:
         number = int(message.body)
         self._history.delivered(self._queue, number, (held.entry[:2], held.index))
         if self._is_last:
@@ -203,7 +208,6 @@ class Consumer:
         self._holding += 1
         wait_s = self._clients.random.choice((0.0, 0.0, 0.02, 0.2))
         asyncio.get_running_loop().call_later(wait_s, self._settle, number, held)
-        return True
 
     def _settle(self, number: int, held: Held) -> None:
         self._holding -= 1

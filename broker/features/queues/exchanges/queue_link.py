@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
+from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link import Link, LinkContext
 from broker.cluster.links.link_pb2 import Count, Empty, Open, Request, Response
 from broker.features.queues.exchanges.appender import Appender
@@ -84,8 +85,8 @@ class QueueLink(Link):
         self.appender.opened(response)
         self.receiver.opened()
 
-    def received(self, response: Response) -> None:
-        self.receiver.received(response)
+    def delivered(self, deliveries: Deliveries) -> None:
+        self.receiver.received(deliveries)
 
     async def before_end(self, error: MagnetarError) -> MagnetarError:
         if isinstance(error, TopicNotFound) and self._on_missing is not None:

@@ -12,29 +12,35 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol, TypeAlias
 
+from broker.api.requests import Delivery
 from broker.cluster.links import link_pb2 as pb
+from broker.cluster.links.deliveries import Deliveries
 from broker.cluster.links.link import Link
 from broker.features.queues.exchanges.appender import QueueDeleted
-from broker.features.queues.queue_session import GETTER
-from broker.features.queues.routing.message import Message, message_at
+from broker.features.queues.queue_session import ACKNOWLEDGE, GETTER, REQUEUE
+from broker.features.queues.routing.message import Message, messages_at
 from broker.features.queues.routing.policies import QUORUM
 from broker.features.queues.routing.values import Queue, QueueRules
+from broker.topic.state.cursor import full_mask
 from magnetar.entry import EntryView, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError
 
 MAX_OUTCOMES: Final = 1_000
+MAX_UNREPORTED_BYTES: Final = 16 << 10
+"""How much a consumer may receive before that alone is a reason for new credit.
+
+It is below the lowest `consumer_backlog_bytes`, at which an owner waits for the report.
+"""
 
 Kind: TypeAlias = "pb.Outcome.Kind.ValueType"
 _Entry = tuple[int, int, int]
 """A ledger id, an entry id, and the subscription's epoch."""
-
-_REQUEUE: Final = pb.Outcome.REQUEUE  # looking it up is slow
 
 _log = logging.getLogger(__name__)
 
@@ -53,7 +59,7 @@ class Held:
 
     def settle(self, kind: Kind) -> None:
         """Report the message's outcome to the queue's owner. Only the first call counts."""
-        self.receiver.settle(self, kind)
+        self.receiver.settle([self], kind)
 
     def with_delivery_count(self, message: Message) -> Message:
         """Return the message with the header `x-delivery-count`, if its queue is a quorum queue."""
@@ -69,8 +75,8 @@ class Sink(Protocol):
     def credit(self) -> int:
         """Return how many more messages the owner may send."""
 
-    def deliver(self, message: Message, held: Held) -> bool:
-        """Take a message, or return False to give it back."""
+    def deliver(self, messages: list[Message], held: list[Held]) -> int:
+        """Take the first messages, and return their number. The others return to the queue."""
 
     def cancelled(self, error: MagnetarError) -> None:
         """Handle the end of the consumer, because its queue or its link has failed or ended."""
@@ -100,6 +106,8 @@ class Receiver:
         self._held: dict[tuple[_Entry, int], Held] = {}
         self._outcomes: dict[tuple[Kind, int, _Entry, int], int] = {}
         self._changed: dict[_Consumer, None] = {}
+        self._shared: dict[_Entry, tuple[bytes, EntryView]] = {}
+        """The entries that have arrived since the last `flush` with messages for others."""
         self._is_flushing = False
         self._settling = 0
         self._getting = asyncio.Lock()
@@ -166,12 +174,19 @@ class Receiver:
             self._changed[consumer] = None
             self._flush_soon()
 
-    def settle(self, held: Held, kind: Kind) -> None:
-        """Queue a message's outcome for the next `flush`, unless it has one already."""
-        if self._held.pop((held.entry, held.index), None) is not None:
-            count = held.delivery_count + 1 if kind == _REQUEUE else 0
-            key = kind, held.consumer, held.entry, count
-            self._outcomes[key] = self._outcomes.get(key, 0) | 1 << held.index
+    def settle(self, held: Iterable[Held], kind: Kind) -> None:
+        """Queue the outcome of those messages that have none yet for the next `flush`.
+
+        The owner acknowledges by position, so all consumers share one acknowledgement per entry.
+        """
+        outcomes = self._outcomes
+        for one in held:
+            if self._held.pop((one.entry, one.index), None) is not None:
+                consumer = GETTER if kind == ACKNOWLEDGE else one.consumer
+                count = one.delivery_count + 1 if kind == REQUEUE else 0
+                key = kind, consumer, one.entry, count
+                outcomes[key] = outcomes.get(key, 0) | 1 << one.index
+        if outcomes:
             self._flush_soon()
 
     async def settled(self) -> None:
@@ -189,6 +204,7 @@ class Receiver:
     def flush(self) -> None:
         """Send the queued outcomes, and then the changed credits."""
         self._is_flushing = False
+        self._shared.clear()
         outcomes, self._outcomes = [*self._outcomes.items()], {}
         for start in range(0, len(outcomes), MAX_OUTCOMES):
             request = pb.Request()
@@ -211,10 +227,16 @@ class Receiver:
     def _send_credit(self, consumer: _Consumer) -> None:
         number, room = consumer.attach.consumer, 0 if consumer.is_paused else consumer.sink.credit()
         credit = consumer.received + room, consumer.received_bytes
-        if credit != consumer.last_credit and number in self._consumers:
+        limit, reported_bytes = consumer.last_credit
+        is_due = credit[0] != limit or credit[1] - reported_bytes > MAX_UNREPORTED_BYTES
+        if is_due and number in self._consumers:
             consumer.last_credit = credit
-            given = pb.Credit(consumer=number, limit=credit[0], received_bytes=credit[1])
-            self._link.send(pb.Request(credit=given))
+            request = pb.Request()
+            given = request.credit
+            given.consumer = number
+            given.limit = credit[0]
+            given.received_bytes = credit[1]
+            self._link.send(request)
 
     def _pause(self, consumer: _Consumer) -> None:
         """Take back a consumer's credit until no more deliveries are on their way to it.
@@ -247,46 +269,73 @@ class Receiver:
         if isinstance(response, MagnetarError) and (consumer := self._consumers.pop(number, None)):
             consumer.sink.cancelled(response)
 
-    def received(self, response: pb.Response) -> None:
+    def received(self, deliveries: Deliveries) -> None:
         """Pass deliveries to their consumer, and return those that it cannot take."""
-        number, consumer = response.consumer, self._consumers.get(response.consumer)
-        for delivery in response.deliveries:
-            entry = delivery.ledger_id, delivery.entry_id, delivery.epoch
+        number = deliveries.consumer
+        consumer = self._consumers.get(number)
+        messages: list[Message] = []
+        held: list[Held] = []
+        count = 0
+        damage = None
+        for one, is_redelivered in zip(deliveries.entries, deliveries.redelivered, strict=True):
+            entry = one.ledger_id, one.entry_id, one.epoch
             try:
-                messages = self._messages(delivery)
+                indexes, found = self._read(entry, one)
             except MagnetarError as error:
                 _log.error("queue %r: cannot read entry %s: %s", self._name, entry[:2], error)
-                self.drop(number)
-                if consumer is not None:
-                    consumer.sink.cancelled(InvalidArgument(f"a message is damaged: {error}"))
-                return
-            if consumer is not None:
-                consumer.received += len(messages)
-                consumer.received_bytes += len(delivery.entry)
-            is_redelivered, delivery_count = delivery.redelivered, delivery.delivery_count
-            for index, message in messages:
-                if (known := self._held.get((entry, index))) is not None:
+                damage = InvalidArgument(f"a message is damaged: {error}")
+                break
+            count += len(found)
+            for index, message in zip(indexes, found, strict=True):
+                new = Held(self, number, entry, index, is_redelivered, one.redelivery_count)
+                if (known := self._held.setdefault((entry, index), new)) is new:
+                    messages.append(message)
+                    held.append(new)
+                else:
                     known.consumer = number
-                    continue
-                held = Held(self, number, entry, index, is_redelivered, delivery_count)
-                self._held[entry, index] = held
-                if number == GETTER and self._got is not None:
-                    self._got.append((message, held))
-                elif consumer is None or consumer.is_paused:
-                    self.settle(held, pb.Outcome.UNUSED)
-                elif not consumer.sink.deliver(message, held):
-                    self.settle(held, pb.Outcome.UNUSED)
-                    self._pause(consumer)
-        self.offer(number)
+        if consumer is not None:
+            consumer.received += count
+            consumer.received_bytes += deliveries.size_bytes
+            self._changed[consumer] = None
+        self._flush_soon()
+        if held:
+            self._hand_over(number, messages, held)
+        if damage is not None:
+            self.drop(number)
+            if consumer is not None:
+                consumer.sink.cancelled(damage)
 
-    def _messages(self, delivery: pb.Delivery) -> list[tuple[int, Message]]:
-        view = EntryView(parse_prefix(delivery.entry)[1])
-        picked, skip = (int.from_bytes(one, "little") for one in (delivery.picked, delivery.skip))
-        return [
-            (index, message_at(view, at, self._name))
-            for at, index in enumerate(indexes_of(picked) if picked else range(view.count))
-            if not skip >> index & 1
-        ]
+    def _hand_over(self, number: int, messages: list[Message], held: list[Held]) -> None:
+        consumer = self._consumers.get(number)
+        if number == GETTER and self._got is not None:
+            self._got += zip(messages, held, strict=True)
+        elif consumer is None or consumer.is_paused:
+            self.settle(held, pb.Outcome.UNUSED)
+        elif (taken := consumer.sink.deliver(messages, held)) < len(held):
+            self.settle(held[taken:], pb.Outcome.UNUSED)
+            self._pause(consumer)
+
+    def _read(self, entry: _Entry, delivery: Delivery) -> tuple[Sequence[int], list[Message]]:
+        """Return the consumer's messages, after their indexes in the stored entry."""
+        body, view = self._shared.get(entry, (None, None))
+        if view is None or body != delivery.entry:
+            view = EntryView(parse_prefix(delivery.entry)[1])
+            if delivery.skip:
+                self._shared[entry] = delivery.entry, view
+        skip = int.from_bytes(delivery.skip, "little")
+        indexes: Sequence[int]
+        places: Sequence[int]
+        if picked := int.from_bytes(delivery.picked, "little"):
+            indexes = indexes_of(picked)
+            places = range(len(indexes))
+            if skip:
+                places = [at for at in places if not skip >> indexes[at] & 1]
+                indexes = indexes_of(picked & ~skip)
+        elif skip:
+            indexes = places = indexes_of(full_mask(view.count) & ~skip)
+        else:
+            indexes = places = range(view.count)
+        return indexes, messages_at(view, places, self._name)
 
     def ended(self, error: MagnetarError) -> None:
         """Cancel all consumers and forget the held messages, because the link has ended."""

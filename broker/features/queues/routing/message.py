@@ -23,9 +23,9 @@ from broker.features.queues.routing.table import (
     short_string,
 )
 from magnetar.abridge import quoted
-from magnetar.entry import Columns, EntryView, WireProtocol, encode_batch
+from magnetar.entry import Columns, EntryView, Flag, WireProtocol, encode_batch
 from magnetar.entry.headers import TAG_PROPERTY
-from magnetar.entry.layout import MAX_PROPERTIES
+from magnetar.entry.layout import COLUMNS, MAX_PROPERTIES
 from magnetar.errors import InvalidArgument, InvalidFrame
 
 MAX_TTL_MS: Final = 315_360_000_000
@@ -36,6 +36,7 @@ MAX_CACHED_BYTES: Final = 256
 PUBLISHED_DEATHS: Final = "x-magnetar-published-deaths"
 """The text property that stores `Message.published_deaths`. It is no header."""
 _ENVELOPE: Final = bytes([WireProtocol.AMQP])
+_ENVELOPES: Final = next(one for one in COLUMNS if one.flag == Flag.ENVELOPES)
 
 
 class Property(IntEnum):
@@ -255,29 +256,58 @@ def address(exchange: str, routing_key: str) -> bytes:
     return short_string(exchange) + short_string(routing_key)
 
 
-def message_at(view: EntryView, index: int, queue: str, *, is_routed: bool = False) -> Message:
-    """Return a stored message of any protocol. Raises InvalidArgument if it cannot be decoded.
+def messages_at(view: EntryView, indexes: Sequence[int], queue: str) -> list[Message]:
+    """Return stored messages of any protocol. Raises InvalidArgument if one cannot be decoded.
 
-    A producer's key serves as the routing key, except for a message that `is_routed` next.
+    The key of another protocol's message serves as its routing key.
     """
-    if (envelope := view.envelope(index, WireProtocol.AMQP)) is not None:
-        try:
-            key_at = 1 + envelope[0]
-            end = key_at + 1 + envelope[key_at]
-            exchange, key = envelope[1:key_at].decode(), envelope[key_at + 1 : end].decode()
-        except (IndexError, UnicodeDecodeError):
-            raise InvalidFrame("invalid message: its envelope is malformed") from None
-        properties, deaths = parse_properties(envelope[end:]), 0
-        if is_routed and "x-death" in properties.headers:
-            with suppress(ValueError):
-                deaths = int(view.properties(index).get(PUBLISHED_DEATHS, 0))
-        return Message(exchange, key, properties, view.payload(index), deaths)
+    if not view.header.flags & Flag.ENVELOPES:
+        return [_converted(view, index, queue, view.partition_key(index)) for index in indexes]
+    messages = []
+    for index, envelope in zip(indexes, view.values(_ENVELOPES, indexes), strict=True):
+        if envelope and envelope.startswith(_ENVELOPE):
+            parse = _parse_envelope_cached if len(envelope) <= MAX_CACHED_BYTES else _parse_envelope
+            exchange, key, properties = parse(envelope)
+            messages.append(Message(exchange, key, properties, view.payload(index)))
+        else:
+            messages.append(_converted(view, index, queue, view.partition_key(index)))
+    return messages
+
+
+def message_at(view: EntryView, index: int, queue: str, *, is_routed: bool = False) -> Message:
+    """Like `messages_at`, for one message. One that `is_routed` next ignores its producer's key."""
+    if is_routed and view.envelope(index, WireProtocol.AMQP) is None:
+        return _converted(view, index, queue, None)
+    [message] = messages_at(view, [index], queue)
+    if is_routed and "x-death" in message.properties.headers:
+        with suppress(ValueError):
+            deaths = int(view.properties(index).get(PUBLISHED_DEATHS, 0))
+            return message._replace(published_deaths=deaths)
+    return message
+
+
+def _parse_envelope(envelope: bytes) -> tuple[str, str, Properties]:
+    """Return the exchange, the routing key and the properties, which follow the protocol."""
+    try:
+        key_at = 2 + envelope[1]
+        end = key_at + 1 + envelope[key_at]
+        exchange = envelope[2:key_at].decode()
+        key = envelope[key_at + 1 : end].decode()
+    except (IndexError, UnicodeDecodeError):
+        raise InvalidFrame("invalid message: its envelope is malformed") from None
+    return exchange, key, parse_properties(envelope[end:])
+
+
+_parse_envelope_cached: Final = lru_cache(256)(_parse_envelope)
+
+
+def _converted(view: EntryView, index: int, queue: str, given_key: str | None) -> Message:
+    """Return a message that a client of another protocol has published."""
     headers = {name: text for name, text in view.properties(index).items() if _is_short(name)}
     if (tag := view.tag(index)) is not None:
         headers[TAG_PROPERTY] = tag
     properties = properties_of(headers, view.priority(index), 0, view.event_time_ms(index))
-    given = None if is_routed else view.partition_key(index)
-    key = given if given is not None and _is_short(given) else queue
+    key = given_key if given_key is not None and _is_short(given_key) else queue
     return Message("", key, properties, view.payload(index))
 
 

@@ -252,7 +252,7 @@ class Queue:
         """Whether this is the internal queue of a delayed exchange."""
         return self.name.startswith(DELAYED_PREFIX)
 
-    @property
+    @cached_property
     def has_timers(self) -> bool:
         """Whether the queue may have work while it has no clients."""
         rules = self.rules

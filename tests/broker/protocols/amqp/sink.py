@@ -21,11 +21,12 @@ class Sink:
     def credit(self) -> int:
         return self._rooms[min(self._deliveries, len(self._rooms) - 1)]
 
-    def deliver(self, message, _held) -> bool:
-        self._deliveries += 1
-        if self._deliveries in self._refused:
-            return False
-        self.bodies.append(message.body)
-        if len(self.bodies) == len(BODIES):
-            self.has_all.set()
-        return True
+    def deliver(self, messages, _held) -> int:
+        for taken, message in enumerate(messages):
+            self._deliveries += 1
+            if self._deliveries in self._refused:
+                return taken
+            self.bodies.append(message.body)
+            if len(self.bodies) == len(BODIES):
+                self.has_all.set()
+        return len(messages)

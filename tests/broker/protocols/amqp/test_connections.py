@@ -114,7 +114,8 @@ async def test_a_client_that_was_disconnected_for_an_error_finds_its_exclusive_q
 def test_the_fast_paths_of_the_codec_agree_with_the_general_one(flag):
     message, tag = Message("x", "kö", properties_of({}), b""), (1 << 40) + 3
     general = methods.method_frame(7, Method.BASIC_DELIVER, "c", tag, flag, "x", "kö")
-    assert methods.deliver_frame(7, "c", tag, flag, message) == general
+    content = b"".join(methods.content_frames(7, message, 4_096))
+    assert methods.delivery_frames(7, "c", tag, [message], [flag], 4_096) == general + content
     sent = (Method.BASIC_ACK, [tag, flag]), (Method.BASIC_PUBLISH, [0, "x", "kö", flag, False])
     for method, values in sent:
         payload = methods.method_frame(7, method, *values)[7:-1]

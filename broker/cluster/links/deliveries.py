@@ -1,0 +1,59 @@
+"""The entries that an owner sends to a consumer. Only a link to another broker encodes them."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from broker.api.requests import Delivery
+from broker.cluster.links.link_pb2 import Response
+
+
+@dataclass(slots=True)
+class Deliveries:
+    """The next entries for one consumer of a link."""
+
+    consumer: int
+    entries: Sequence[Delivery]
+    redelivered: Sequence[bool]
+    """For each entry, whether any owner may have delivered its messages before."""
+    size_bytes: int
+    """The size that the consumer's credit reports as received."""
+
+
+def encode_deliveries(deliveries: Deliveries) -> Response:
+    response = Response(consumer=deliveries.consumer)
+    for one, is_redelivered in zip(deliveries.entries, deliveries.redelivered, strict=True):
+        response.deliveries.add(
+            ledger_id=one.ledger_id,
+            entry_id=one.entry_id,
+            entry=one.entry,
+            skip=one.skip,
+            picked=one.picked,
+            epoch=one.epoch,
+            redelivered=is_redelivered,
+            delivery_count=one.redelivery_count,
+        )
+    return response
+
+
+def decode_deliveries(response: Response) -> Deliveries:
+    entries = []
+    redelivered = []
+    size_bytes = 0
+    for one in response.deliveries:
+        body = one.entry
+        entries.append(
+            Delivery(
+                one.ledger_id,
+                one.entry_id,
+                body,
+                one.skip,
+                one.delivery_count,
+                one.epoch,
+                one.picked,
+            )
+        )
+        redelivered.append(one.redelivered)
+        size_bytes += len(body)
+    return Deliveries(response.consumer, entries, redelivered, size_bytes)
