@@ -11,12 +11,20 @@ from magnetar.entry.layout import COLUMNS, Flag
 from magnetar.entry.view import EntryView
 from magnetar.errors import InvalidArgument
 
+_FEW_BITS: Final = 32
+"""Up to this number of set bits, finding each is faster than reading all digits."""
 _DIGIT_VALUES: Final = bytes(code == ord("1") for code in range(256))
 
 
 def indexes_of(bits: int) -> list[int]:
     """Return the indexes of the set bits in ascending order, in linear time."""
-    return [*compress(count(), f"{bits:b}".encode().translate(_DIGIT_VALUES)[::-1])]
+    if bits < 0 or bits.bit_count() > _FEW_BITS:
+        return [*compress(count(), f"{bits:b}".encode().translate(_DIGIT_VALUES)[::-1])]
+    indexes = []
+    while bits:
+        indexes.append(index := bits.bit_length() - 1)
+        bits ^= 1 << index
+    return indexes[::-1]
 
 
 def select(

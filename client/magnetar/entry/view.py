@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import accumulate, pairwise
 from struct import Struct
-from typing import Any
+from typing import Any, AnyStr
 
 from crc32c import crc32c
 
@@ -386,11 +386,9 @@ class EntryView:
     def _blobs(self, flag: int) -> Sequence[bytes | None]:
         column = self._columns.get(flag)
         if column is None:
-            at, column = self._start(flag) + self.count * 4, []
-            for length in read_column(self._buffer, self._start(flag), "I", self.count):
-                column.append(None if length == NO_TEXT else bytes(self._buffer[at : at + length]))
-                at += 0 if length == NO_TEXT else length
-            self._columns[flag] = column
+            lengths, blob, ends = self._sized_column(flag)
+            blobs = [blob[start:end] for start, end in pairwise(ends)]
+            column = self._columns[flag] = _without_absent(blobs, lengths)
         return column
 
     def numbers(self, flag: int) -> Sequence[int]:
@@ -414,26 +412,32 @@ class EntryView:
             column = self._columns[flag] = self._read_texts(flag)
         return column
 
-    def _read_texts(self, flag: int) -> list[str | None]:
-        at = self._start(flag)
-        lengths = read_column(self._buffer, at, "I", self.count)
-        at += self.count * 4
-        present: Iterable[int] = lengths
-        if NO_TEXT in lengths:
-            present = [0 if length == NO_TEXT else length for length in lengths]
-        ends = list(accumulate(present, initial=0))
-        blob = bytes(self._buffer[at : at + ends[-1]])
-        texts: list[str | None]
+    def _read_texts(self, flag: int) -> Sequence[str | None]:
+        lengths, blob, ends = self._sized_column(flag)
         if blob.isascii():  # byte offsets are also character offsets
             text = blob.decode("ascii")
             texts = [text[start:end] for start, end in pairwise(ends)]
         else:
             texts = [_decoded(blob[start:end]) for start, end in pairwise(ends)]
-        if present is not lengths:
-            for index, length in enumerate(lengths):
-                if length == NO_TEXT:
-                    texts[index] = None
-        return texts
+        return _without_absent(texts, lengths)
+
+    def _sized_column(self, flag: int) -> tuple[Sequence[int] | None, bytes, list[int]]:
+        """Return a column's lengths if a value is absent, its joined values, and their offsets."""
+        at = self._start(flag)
+        lengths = read_column(self._buffer, at, "I", self.count)
+        at += self.count * 4
+        has_absent = NO_TEXT in lengths
+        present: Iterable[int] = lengths
+        if has_absent:
+            present = [0 if length == NO_TEXT else length for length in lengths]
+        ends = list(accumulate(present, initial=0))
+        return lengths if has_absent else None, bytes(self._buffer[at : at + ends[-1]]), ends
+
+
+def _without_absent(values: list[AnyStr], lengths: Sequence[int] | None) -> Sequence[AnyStr | None]:
+    if lengths is None:
+        return values
+    return [None if size == NO_TEXT else one for one, size in zip(values, lengths, strict=True)]
 
 
 def _decoded(text: bytes) -> str:
