@@ -249,8 +249,15 @@ def peek_publishes(data: bytearray, max_frame_bytes: int, max_messages: int) -> 
                 break
             method = view[at + FRAME_HEADER.size : header_at - 1].tobytes()
             properties = view[header_at + _CONTENT_START.size : body_at - 1].tobytes()
-            messages.append((method, properties, view[end - body_bytes : end].tobytes()))
-            at = end + 1
+            head = data[at : end - body_bytes]
+            step = end + 1 - at
+            # Messages that differ only in the bytes of their bodies need no further parsing.
+            for _ in range(max_messages - len(messages)):
+                if not data.startswith(head, at) or data[end] != FRAME_END[0]:
+                    break
+                messages.append((method, properties, view[end - body_bytes : end].tobytes()))
+                at += step
+                end += step
     return Publishes(channel, messages, at) if messages else None
 
 

@@ -7,7 +7,7 @@ import pytest
 from broker.features.queues.routing.message import Message, properties_of
 from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp import methods
-from broker.protocols.amqp.methods import Method, peek_publishes
+from broker.protocols.amqp.methods import Method, peek_acks, peek_publishes
 from tests.broker.access.conftest import made
 from tests.broker.protocols.amqp.raw import FRAME_BYTES, Closed, connected
 
@@ -52,6 +52,40 @@ def test_a_message_with_damaged_framing_is_not_taken():
         damaged = one[:at] + bytes([one[at] ^ 1]) + one[at + 1 :]
         assert peeked(damaged + one) == []
         assert peeked(one + damaged + one) == [b"body"]
+
+
+def ack(tag: int, multiple: bool = False, channel: int = 1) -> bytes:
+    return methods.method_frame(channel, Method.BASIC_ACK, tag, multiple)
+
+
+def test_only_complete_acknowledgements_of_channels_are_taken():
+    fields = [(1, 10, 0), (0x0A0A, (1 << 40) + 3, 1), (256, 0, 1)]
+    data = b"".join(ack(tag, multiple, channel) for channel, tag, multiple in fields)
+
+    for size in range(len(data) + 1):
+        assert peek_acks(bytearray(data[:size]), 9) == fields[: size // len(ack(1))]
+    assert peek_acks(bytearray(data), 2) == fields[:2]
+    assert peek_acks(bytearray(ack(1, channel=0) + data), 9) == []
+    for at in (0, *range(3, 11), 20):
+        damaged = bytearray(ack(1) + data)
+        damaged[21 + at] ^= 1
+        assert peek_acks(damaged, 9) == [(1, 1, 0)]
+
+
+async def test_the_acknowledgements_of_a_burst_count_up_to_an_unknown_tag(made):
+    async with made.broker("b1", amqp_port=0) as node, connected(node.amqp_address) as raw:
+        await raw.declare("q")
+        await raw.publish("q", *(b"%d" % tag for tag in range(1, 7)))
+        await raw.consume("q")
+        await raw.receive(6)
+
+        raw.writer.write(ack(4) + ack(2, multiple=True) + ack(4) + ack(5))
+
+        with pytest.raises(Closed, match=r"406 .*unknown delivery tag 4"):
+            await raw.response()
+        await raw.open_channel()
+        await raw.consume("q")
+        assert await raw.bodies(3) == [b"3", b"5", b"6"]
 
 
 async def test_each_message_of_a_burst_has_its_own_outcome(made):
