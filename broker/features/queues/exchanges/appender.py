@@ -26,7 +26,14 @@ from magnetar.errors import (
     ProducerBusy,
 )
 
-MAX_BATCH_BYTES: Final = 128 << 10
+MAX_BATCH_BYTES: Final = 512 << 10
+"""Each consumer's share of a batch costs a delivery, so larger batches make dispatch cheaper."""
+SMALL_BATCH_BYTES: Final = 128 << 10
+LARGE_BATCH_MESSAGES: Final = 512
+"""A batch exceeds `SMALL_BATCH_BYTES` only to have about this many messages.
+
+A consumer that takes one message at a time pays for all messages of its batch each time.
+"""
 
 QUEUE_PRODUCER_PREFIX = "~queue-"
 OnStored = Callable[[int, int, MagnetarError | None], None]
@@ -147,7 +154,8 @@ class Appender:
         self._is_busy = bool(self._waiting) and self._link.is_open
         if not self._is_busy:
             return
-        taken = take_batch(self._waiting, MAX_BATCH_BYTES, self._topic_max_bytes)
+        wanted_bytes = max(LARGE_BATCH_MESSAGES * self._waiting[0].size_bytes, SMALL_BATCH_BYTES)
+        taken = take_batch(self._waiting, min(wanted_bytes, MAX_BATCH_BYTES), self._topic_max_bytes)
         new = self._separate_new_publisher(taken) if self._counts_publishers else None
         try:
             batch = encode_messages(
