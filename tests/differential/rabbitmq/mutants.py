@@ -17,9 +17,9 @@ MUTANTS = (
     mutant(
         "deliveries_are_not_counted",
         "a quorum queue adds no `x-delivery-count`",
-        f"{QUEUES}/queue_session.py",
-        "delivery_count=one.redelivery_count,",
-        "",
+        f"{QUEUES}/exchanges/receiver.py",
+        "is_redelivered, one.redelivery_count)",
+        "is_redelivered, 0)",
     ),
     mutant(
         "policies_have_no_effect",
