@@ -361,7 +361,7 @@ class Topic:
         if not self._notify_scheduled:
             if self.subscribing.served or self.fetcher or self.features.created:
                 self._notify_scheduled = True
-                self._next_turn.call(self._offer_new_entries)
+                self._next_turn.call(self._offer_after_receipts)
             self.expiry_timer.check_soon()
             self.replication.messages_stored()
 
@@ -499,15 +499,20 @@ class Topic:
             subscription.wake()
         self._wake_readers()
 
+    def _offer_after_receipts(self) -> None:
+        """Wait one more turn, so that a wide fan-out does not delay the producers' receipts."""
+        self._notify_scheduled = False
+        if self.subscribing.served:
+            self._next_turn.call(self._offer_new_entries)
+        self._wake_readers()
+
     def _offer_new_entries(self) -> None:
         """Run the passes of all subscriptions, one after the other, while the entries are hot."""
-        self._notify_scheduled = False
         for subscription in [*self.subscribing.served]:
             try:
                 subscription.offer_new_entries()
             except Exception as error:  # a fault of one must not stop the others
                 report_exception(error)
-        self._wake_readers()
 
     def _wake_readers(self) -> None:
         for feature in self.features:

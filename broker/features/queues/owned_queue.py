@@ -241,7 +241,7 @@ class OwnedQueue:
         self.wake_by_known_rules()
 
     def wake_by_known_rules(self) -> None:
-        """Like `wake`, during a turn of dispatch, which has just asked for the latest policies."""
+        """Like `wake`, during a pass of dispatch, which has just asked for the latest policies."""
         if self._queue.rules.limits_length or self._queue.has_timers:
             self._woken.set()
 
