@@ -37,6 +37,8 @@ class Inbound:
     uncompressed_bytes: int
     deliver_at_ms: int
     is_chunk: bool
+    is_opaque: bool
+    """Whether it is a chunk or encrypted."""
 
     @property
     def sequence_ids(self) -> tuple[int, int]:
@@ -94,7 +96,8 @@ def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
     is_chunk = metadata.chunks > 1
     messages = metadata.messages
     compression = metadata.compression
-    is_readable = (messages == 1 and not compression) or not pulsar.is_opaque(metadata)
+    is_opaque = is_chunk or bool(metadata.encryption_keys)
+    is_readable = not is_opaque or (messages == 1 and not compression)
     size_bytes = metadata.uncompressed_bytes if compression and is_readable else len(payload)
     if size_bytes > MAX_UNCOMPRESSED_BYTES:
         raise MessageTooLarge(
@@ -113,4 +116,4 @@ def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
     if (due_ms := metadata.deliver_at_ms) and due_ms <= wall_ms():
         due_ms = 0
     count = messages if is_readable else 1
-    return Inbound(batch, metadata, payload, count, size_bytes, due_ms, is_chunk)
+    return Inbound(batch, metadata, payload, count, size_bytes, due_ms, is_chunk, is_opaque)

@@ -354,7 +354,7 @@ class Producer:
             self._finish_if_done()
         else:
             self._traffic.count_in(checked.messages, len(batch))
-            session.publish_or_end(stored, header, request)
+            session.publish_or_end(stored, header, request, is_plain=not checked.is_opaque)
 
     def _ids_of(
         self, session: ProducerSession, checked: Inbound, transaction_id: int

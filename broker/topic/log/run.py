@@ -100,7 +100,7 @@ class Run:
         end = len(entries)
         if self._checked < end:
             for place in range(self._checked, end):
-                if not entries[place].is_plain():
+                if not (entries[place].is_known_plain or entries[place].is_plain()):
                     self._not_plain += (place,)
             self._checked = end
         others = self._not_plain

@@ -38,6 +38,7 @@ class StoredEntry:
         "count",
         "entry_id",
         "first_ordinal",
+        "is_known_plain",
         "ledger_id",
     )
 
@@ -70,6 +71,8 @@ class StoredEntry:
         self.count = count
         self.append_time_ms = append_time_ms
         self.body = body
+        self.is_known_plain = False
+        """Whether the producer's handler has found out that `is_plain` is true."""
 
     def is_plain(self) -> bool:
         """Return whether all its messages are delivered as stored, and none expires by itself.

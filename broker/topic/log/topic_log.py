@@ -296,9 +296,9 @@ class TopicLog:
             entry_id += 1
             size_bytes += one.size_bytes
             first = one.first_ordinal
-            entries.append(
-                StoredEntry(ledger_id, entry_id, first, one.count, one.append_time_ms, one.body)
-            )
+            entry = StoredEntry(ledger_id, entry_id, first, one.count, one.append_time_ms, one.body)
+            entry.is_known_plain = one.is_plain
+            entries.append(entry)
         self.pending_entries -= len(pending)
         self.pending_bytes -= size_bytes
         if self.pending_bytes < self.writes.size_bytes:

@@ -63,7 +63,12 @@ class Appending:
         self.traffic = TrafficCounter(clock.monotonic_s())
 
     def publish(
-        self, session: ProducerSession, body: Buffer, header: EntryHeader | None, request: object
+        self,
+        session: ProducerSession,
+        body: Buffer,
+        header: EntryHeader | None,
+        request: object,
+        is_plain: bool,
     ) -> bool:
         """See `ProducerSession.publish`."""
         if session.closed or session.barred or self._host.closing:
@@ -76,6 +81,7 @@ class Appending:
         has_known_format = header is not None and turn.formats == Formats.ALL
         header = header or verified_header(body, max_bytes)
         batch = Batch(session, body, header, request)  # type: ignore[arg-type]
+        batch.is_plain = is_plain
         session.receipts.append(batch)
         if turn.logs_receipts:
             batch.request_id = request_id.of_batch(body)

@@ -27,6 +27,7 @@ class Batch(Receipt):
         "body",
         "first",
         "header",
+        "is_plain",
         "last",
         "on_done",
         "session",
@@ -56,7 +57,7 @@ class Batch(Receipt):
         self.transaction_id = self.ledger_id = 0
         self.entry_id = self.first_ordinal = -1
         self.error = None
-        self.settled = self.scheduled = False
+        self.settled = self.scheduled = self.is_plain = False
         self.request_id = ""
         self.parts = ()
         self.waiting: list[Callable[[Position], None]] = []

@@ -205,14 +205,22 @@ class ProducerSession:
         The caller must then end the stream. A handler that has encoded the batch with
         `wrap_foreign` passes its `header`, so that it is not parsed and verified again.
         """
-        return self.publishing.appending.publish(self, batch, header, request)
+        return self.publishing.appending.publish(self, batch, header, request, False)
 
     def publish_or_end(
-        self, batch: Buffer, header: EntryHeader | None = None, request: object = None
+        self,
+        batch: Buffer,
+        header: EntryHeader | None = None,
+        request: object = None,
+        *,
+        is_plain: bool = False,
     ) -> None:
-        """Like `publish`, but an error ends only this session, and not its whole connection."""
+        """Like `publish`, but an error ends only this session, and not its whole connection.
+
+        A handler that knows that `StoredEntry.is_plain` holds says so, to save dispatch the check.
+        """
         try:
-            self.publishing.appending.publish(self, batch, header, request)
+            self.publishing.appending.publish(self, batch, header, request, is_plain)
         except InvalidFrame as error:
             self.end(error)
         except Exception:
