@@ -15,7 +15,7 @@ from bookie.log_record import PENDING, LogRecord, require_entry
 from bookie.memory import ReadMemory
 from bookie.record import Location
 from bookie.record_batch import copy_record
-from ledger.wire import ReadReply, ReadRequest, Status, StoredEntry, StripeFilter
+from ledger.wire import LedgerEntry, ReadReply, ReadRequest, Status, StripeFilter
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId
 
@@ -43,7 +43,7 @@ class _Room:
     def is_left(self) -> bool:
         return self.entries > 0 and self.size_bytes > 0
 
-    def take(self, offered: Iterable[StoredEntry], reply: list[StoredEntry]) -> None:
+    def take(self, offered: Iterable[LedgerEntry], reply: list[LedgerEntry]) -> None:
         """Append the entries that fit. After one that does not, no room is left."""
         for entry in offered:
             if self.stripes is not None and not self.stripes.includes(entry.entry_id):
@@ -90,7 +90,7 @@ class EntryReader:
         It waits only for records that the index has, so an absence is decided in one step (R16).
         Raises NeedsMemory.
         """
-        entries: list[StoredEntry] = []
+        entries: list[LedgerEntry] = []
         status: Status | None = None
         if not ledger.deleted:
             try:
@@ -114,7 +114,7 @@ class EntryReader:
         self,
         ledger: Ledger,
         request: ReadRequest,
-        entries: list[StoredEntry],
+        entries: list[LedgerEntry],
         memory: ReadMemory | None,
     ) -> None:
         """Read the requested entries and append them to the list `entries`, as far as they exist.
@@ -152,7 +152,7 @@ class EntryReader:
         ledger: Ledger,
         first: EntryId,
         room: _Room,
-        entries: list[StoredEntry],
+        entries: list[LedgerEntry],
         memory: ReadMemory | None,
         *,
         urgent: bool,

@@ -7,7 +7,7 @@ from itertools import pairwise
 
 from bookie.record import RECORD_HEADER_BYTES, FileId, RecordHeader, RecordKind
 from ledger.entry_group import entry_offsets
-from ledger.wire import OnStatus, StoredEntry, entry_digest
+from ledger.wire import LedgerEntry, OnStatus, entry_digest
 from magnetar.errors import CorruptRecord
 from magnetar.ids import EntryId, LedgerId
 
@@ -79,7 +79,7 @@ class LogRecord(LogItem):
         """The ids of the entries in an ADD record."""
         return range(self.entry_id, self.entry_id + self.count)
 
-    def entries(self, first: EntryId) -> Iterator[StoredEntry]:
+    def entries(self, first: EntryId) -> Iterator[LedgerEntry]:
         """Yield the entries of an ADD record from this id on.
 
         A group's entries get new digests, so it is verified first. Raises CorruptRecord.
@@ -87,13 +87,13 @@ class LogRecord(LogItem):
         ledger_id, confirmed, body = self.ledger_id, self.last_add_confirmed, self.body
         require_entry(self, ledger_id, first)
         if self.count == 1:
-            yield StoredEntry(self.entry_id, confirmed, body, self.digest)
+            yield LedgerEntry(self.entry_id, confirmed, body, self.digest)
             return
         offsets = self.group_offsets()[first - self.entry_id :]
         for number, (start, end) in enumerate(pairwise(offsets), first):
             entry_id, entry = EntryId(number), body[start:end]
             digest = entry_digest(ledger_id, entry_id, confirmed, entry)
-            yield StoredEntry(entry_id, confirmed, entry, digest)
+            yield LedgerEntry(entry_id, confirmed, entry, digest)
 
     def group_offsets(self) -> list[int]:
         """Verify a group, and return its `entry_offsets`. Raises CorruptRecord."""

@@ -27,7 +27,7 @@ from ledger.quorum import Quorums
 from ledger.range_reader import RangeReader
 from ledger.recovery_attempt import RecoveryAttempt, log_abort
 from ledger.whole_writer import WholeWriter
-from ledger.wire import NEGATIVES, ReadLacRequest, ReadRequest, Status, StoredEntry
+from ledger.wire import NEGATIVES, LedgerEntry, ReadLacRequest, ReadRequest, Status
 from ledger.writer import LedgerWriter
 from ledger.writer_handle import LedgerWriterHandle
 from magnetar.concurrency.together import for_each
@@ -94,7 +94,7 @@ class ReadHandle:
 
     async def read(
         self, first_entry: EntryId, max_entries: int, max_bytes: int
-    ) -> list[StoredEntry]:
+    ) -> list[LedgerEntry]:
         """Return consecutive entries, starting at `first_entry`.
 
         The result respects `max_entries` and `max_bytes`, but always has at least one entry. Raises
@@ -111,7 +111,7 @@ class ReadHandle:
                 raise
         return await self._read(first_entry, max_entries, max_bytes)
 
-    async def _read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[StoredEntry]:
+    async def _read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[LedgerEntry]:
         entries = await self._range_reader.read(
             self.metadata, first, self.last_entry, max_entries, max_bytes
         )

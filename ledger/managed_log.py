@@ -40,7 +40,7 @@ from ledger.state_log import StateLog
 from ledger.state_tail import StateTail
 from ledger.topic_record import MayTake, OwnedTopic, allow_any_owner
 from ledger.warm_start import WarmStart
-from ledger.wire import StoredEntry
+from ledger.wire import LedgerEntry
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     EntryDamaged,
@@ -647,7 +647,7 @@ class ManagedLog(LogPositions):
 
     async def _read_bookies(
         self, position: Position, max_entries: int, max_bytes: int
-    ) -> list[StoredEntry]:
+    ) -> list[LedgerEntry]:
         ledger_id, first = position.ledger_id, position.entry_id
         writer = self._chain.writer
         if writer is not None and writer.ledger_id == ledger_id:

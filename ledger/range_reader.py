@@ -12,7 +12,7 @@ from ledger.limits import LedgerLimits
 from ledger.read_health import ReadHealth
 from ledger.read_sizer import ReadSizer
 from ledger.reader import BookieRead, RangeRead
-from ledger.wire import ReadReply, Status, StoredEntry
+from ledger.wire import LedgerEntry, ReadReply, Status
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata
@@ -39,7 +39,7 @@ class RangeReader:
         last_entry: EntryId,
         max_entries: int,
         max_bytes: int,
-    ) -> list[StoredEntry]:
+    ) -> list[LedgerEntry]:
         """Return at least one entry of the range. Raises EntryNotFound or EntryUnknown."""
         sizer = self._sizer_of(metadata.ledger_id) if metadata.is_striped else None
         fitting = 0 if sizer is None else sizer.fitting_entries(max_bytes)

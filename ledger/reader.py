@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from ledger.distribution import write_set
 from ledger.invariant import invariant
-from ledger.wire import NEGATIVES, ReadReply, ReadRequest, Status, StoredEntry, StripeFilter
+from ledger.wire import NEGATIVES, LedgerEntry, ReadReply, ReadRequest, Status, StripeFilter
 from magnetar.errors import EntryDamaged, EntryNotFound, EntryUnknown, LedgerError, LedgerNotFound
 from magnetar.ids import BookieId, EntryId
 from metadata.ledgers import LedgerMetadata
@@ -89,7 +89,7 @@ class RangeRead:
         self._parts = [self._part_from(first_entry)]
         if metadata.is_striped:
             self._scatter(min(self._end - first_entry, fitting_entries))
-        self._found: dict[int, StoredEntry] = {}
+        self._found: dict[int, LedgerEntry] = {}
         self._negatives = 0
         self._damaged = 0
 
@@ -205,12 +205,12 @@ class RangeRead:
         """The size of the distinct entries that arrived, including those that `result` drops."""
         return sum([len(entry.body) for entry in self._found.values()])
 
-    def result(self) -> list[StoredEntry]:
+    def result(self) -> list[LedgerEntry]:
         """Return the consecutive entries that were read, at least one.
 
         Raises EntryNotFound or EntryUnknown.
         """
-        found: list[StoredEntry] = []
+        found: list[LedgerEntry] = []
         size_bytes = 0
         for entry in map(self._found.get, range(self._first, self._end)):
             if entry is None:

@@ -288,7 +288,7 @@ class AddReply:
 
 
 @dataclass(frozen=True, slots=True)
-class StoredEntry:
+class LedgerEntry:
     """An entry as a bookie stores it."""
 
     entry_id: EntryId
@@ -311,7 +311,7 @@ class ReadReply:
     """
 
     status: Status
-    entries: tuple[StoredEntry, ...] = ()
+    entries: tuple[LedgerEntry, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -466,7 +466,7 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         )
     _, _, status, count = _READ_REPLY.unpack_from(frame)
     at = _READ_REPLY.size
-    entries: list[StoredEntry] = []
+    entries: list[LedgerEntry] = []
     for _ in range(count):
         if len(frame) < at + _STORED.size:
             raise InvalidFrame("invalid READ_REPLY frame: an entry header is truncated")
@@ -477,7 +477,7 @@ def decode_read_reply(frame: memoryview) -> ReadReply:
         if entries and entry_id <= entries[-1].entry_id:
             raise InvalidFrame("invalid READ_REPLY frame: the entries are out of order")
         entries.append(
-            StoredEntry(
+            LedgerEntry(
                 EntryId(entry_id), EntryId(confirmed), bytes(frame[at : at + length]), digest
             )
         )

@@ -23,7 +23,7 @@ from ledger.outbox import AddQueue, Outbox
 from ledger.overload import NEVER_REFUSED, HeldAdd, Overload
 from ledger.placement import Candidate
 from ledger.range_reader import RangeReader
-from ledger.wire import AddRequest, Status, StoredEntry
+from ledger.wire import AddRequest, LedgerEntry, Status
 from ledger.writer import (
     Complete,
     Effects,
@@ -209,7 +209,7 @@ class LedgerWriterHandle:
         self.add_nowait(body, partial(_resolve, future))
         return await future
 
-    async def read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[StoredEntry]:
+    async def read(self, first: EntryId, max_entries: int, max_bytes: int) -> list[LedgerEntry]:
         """Return entries from `first` on, never above the LAC (R15).
 
         Raises EntryUnknown or EntryNotFound.

@@ -15,7 +15,7 @@ from ledger.range_reader import RangeReader
 from ledger.repair.plan import Copy
 from ledger.repair.roster import Roster
 from ledger.repair.throttle import Throttle
-from ledger.wire import AddRequest, ReadRequest, Status, StoredEntry
+from ledger.wire import AddRequest, LedgerEntry, ReadRequest, Status
 from magnetar.errors import LedgerError
 from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -150,7 +150,7 @@ class Copier:
             raise RepairIncomplete(str(unreadable))
 
     async def _store(
-        self, ledger_id: LedgerId, bookie: BookieId, entries: list[StoredEntry]
+        self, ledger_id: LedgerId, bookie: BookieId, entries: list[LedgerEntry]
     ) -> None:
         # These are recovery adds, so that fences do not stop them. A full bookie would store them
         # in the space that it reserves for recovery, so check first.
@@ -168,7 +168,7 @@ class Copier:
         self._counters.copied_bytes += size_bytes
         await self._throttle.spend(size_bytes)
 
-    async def _add(self, ledger_id: LedgerId, bookie: BookieId, entry: StoredEntry) -> Status:
+    async def _add(self, ledger_id: LedgerId, bookie: BookieId, entry: LedgerEntry) -> Status:
         """Wait for an overloaded bookie, because a new attempt would read its whole copy again."""
         request = AddRequest(
             ledger_id,

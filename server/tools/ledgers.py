@@ -9,7 +9,7 @@ from typing import Final
 from ledger.offload.search import best_of, uploads_of
 from ledger.offload.store import OffloadStore
 from ledger.repair.assembly import RepairParts
-from ledger.wire import StoredEntry
+from ledger.wire import LedgerEntry
 from magnetar.entry import EntryView, parse_prefix
 from magnetar.errors import (
     EntryNotFound,
@@ -175,7 +175,7 @@ async def read(
 
 async def _read_bookies(
     parts: RepairParts, ledger_id: LedgerId, first: int, last: int | None
-) -> AsyncIterator[StoredEntry]:
+) -> AsyncIterator[LedgerEntry]:
     ledger = await parts.ledgers.open(ledger_id)
     end = 1 + (ledger.last_entry if last is None else min(last, ledger.last_entry))
     while first < end:

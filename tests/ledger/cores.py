@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from ledger.placement import Candidate, Placement
 from ledger.quorum import Quorums
-from ledger.wire import Status, StoredEntry, entry_digest
+from ledger.wire import LedgerEntry, Status, entry_digest
 from ledger.writer import Complete, LedgerWriter, SendAdd, SlotFailed, Stop, WriteMetadata
 from magnetar.ids import BookieId, EntryId, LedgerId
 from metadata.ledgers import Fragment, LedgerMetadata, LedgerState
@@ -48,9 +48,9 @@ def writer(*names: str, slow_limit_bytes: int = 1 << 20) -> LedgerWriter:
     return LedgerWriter(metadata(*names or ("a", "b", "c")), 0, placement(), slow_limit_bytes)
 
 
-def stored(entry_id: int, body: bytes = b"x", lac: int = -1) -> StoredEntry:
+def stored(entry_id: int, body: bytes = b"x", lac: int = -1) -> LedgerEntry:
     digest = entry_digest(LEDGER, EntryId(entry_id), EntryId(lac), body)
-    return StoredEntry(EntryId(entry_id), EntryId(lac), body, digest)
+    return LedgerEntry(EntryId(entry_id), EntryId(lac), body, digest)
 
 
 class WriterRun:

@@ -15,12 +15,12 @@ from typing import TypeVar
 from ledger.add_frames import AddList, OnStatuses, collect_statuses
 from ledger.wire import (
     AddRequest,
+    LedgerEntry,
     ReadLacReply,
     ReadLacRequest,
     ReadReply,
     ReadRequest,
     Status,
-    StoredEntry,
 )
 from magnetar.ids import BookieId, EntryId, LedgerId
 
@@ -29,7 +29,7 @@ T = TypeVar("T")
 
 @dataclass
 class MemoryLedger:
-    entries: dict[int, StoredEntry] = field(default_factory=dict)
+    entries: dict[int, LedgerEntry] = field(default_factory=dict)
     fenced: bool = False
     last_add_confirmed: int = -1
 
@@ -70,7 +70,7 @@ class MemoryBookie:
         if ledger.fenced and not request.recovery:
             return Status.FENCED
         for one in request.singles():
-            stored = StoredEntry(one.entry_id, one.last_add_confirmed, bytes(one.body), one.digest)
+            stored = LedgerEntry(one.entry_id, one.last_add_confirmed, bytes(one.body), one.digest)
             if ledger.entries.setdefault(one.entry_id, stored).body != stored.body:
                 return Status.BODY_CONFLICT
         ledger.last_add_confirmed = max(ledger.last_add_confirmed, request.last_add_confirmed)
@@ -84,7 +84,7 @@ class MemoryBookie:
             self.ledger(request.ledger_id).fenced = True
         if not known:
             return ReadReply(self._negative(Status.NO_LEDGER))
-        found: list[StoredEntry] = []
+        found: list[LedgerEntry] = []
         ledger, size = self.ledgers[request.ledger_id], 0
         for at in request.entry_ids():
             if (entry := ledger.entries.get(at)) is None:

@@ -16,12 +16,12 @@ from ledger.handshake import HandshakeState
 from ledger.wire import (
     AddRequest,
     Kind,
+    LedgerEntry,
     ReadLacReply,
     ReadLacRequest,
     ReadReply,
     ReadRequest,
     Status,
-    StoredEntry,
     encode_add_reply,
 )
 from magnetar.ids import BookieId, EntryId, LedgerId
@@ -190,7 +190,7 @@ async def test_a_rotten_entry_is_unknown_and_ends_a_range() -> None:
         await calls.add(K1, add(number))
     entries = bookie.storage.ledgers[LEDGER].entries
     rotten = entries[1]
-    entries[1] = StoredEntry(rotten.entry_id, rotten.last_add_confirmed, b"y", rotten.digest)
+    entries[1] = LedgerEntry(rotten.entry_id, rotten.last_add_confirmed, b"y", rotten.digest)
     whole = await calls.read(K1, ReadRequest(LEDGER, EntryId(0), 3, 100))
     assert [entry.entry_id for entry in whole.entries] == [0]
     assert await calls.read(K1, ReadRequest(LEDGER, EntryId(1), 2, 100)) == ReadReply(

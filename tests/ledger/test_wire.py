@@ -15,12 +15,12 @@ from ledger.record_header import CHECKED_FIELDS, RECORD_HEADER_BYTES
 from ledger.wire import (
     AddReply,
     AddRequest,
+    LedgerEntry,
     ReadLacReply,
     ReadLacRequest,
     ReadReply,
     ReadRequest,
     Status,
-    StoredEntry,
     StripeFilter,
 )
 from magnetar.errors import InvalidFrame
@@ -37,9 +37,9 @@ def add(body: bytes = b"body", recovery: bool = False) -> AddRequest:
     return AddRequest.make(LedgerId(7), EntryId(5), EntryId(3), body, recovery)
 
 
-def stored(entry_id: int, body: bytes) -> StoredEntry:
+def stored(entry_id: int, body: bytes) -> LedgerEntry:
     digest = wire.entry_digest(LedgerId(7), EntryId(entry_id), EntryId(entry_id - 1), body)
-    return StoredEntry(EntryId(entry_id), EntryId(entry_id - 1), body, digest)
+    return LedgerEntry(EntryId(entry_id), EntryId(entry_id - 1), body, digest)
 
 
 def frames() -> dict[str, bytes]:
