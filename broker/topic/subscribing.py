@@ -146,7 +146,7 @@ class Subscribing:
             self._topic.refuse_if_closing()
         session.skipped_messages = skipped
         if subscription.is_new and is_later_topic(request, self._log.managed.record.created_ms):
-            session.missed_messages = self._log.messages_between(0, subscription.progress.start)
+            session.missed_messages = self._log.messages_between(0, subscription.start)
         session.unread, subscription.unread = subscription.unread, NO_UNREAD
         subscription.is_new = False
         return session

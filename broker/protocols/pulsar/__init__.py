@@ -6,6 +6,7 @@ The codec, without I/O:
 - `message_ids`: converts message ids and bitmaps.
 - `inbound`: turns a producer's batch into the batch of an entry.
 - `outbound`: turns a delivered entry into the batches for a consumer.
+- `runs`: encodes a run of entries once for all consumers, and reads acknowledged ids as columns.
 - `sent_chunks`: finds the chunks of a message that is to be redelivered.
 - `erased_batches`: remembers the batches that were renumbered after an erasure.
 - `errors`: chooses Pulsar's code for an error.

@@ -23,7 +23,7 @@ READ_ENTRIES = 100
 class EntryCache:
     """A cache of the log entries that wait for delivery.
 
-    It holds at most `read_ahead_bytes`, but always at least one entry. It calls `wake` after each
+    It keeps at most `read_ahead_bytes`, but always at least one entry. It calls `wake` after each
     read, and `on_trimmed` for an entry that is no longer in the log.
     """
 

@@ -340,7 +340,7 @@ class KeyOrder(Generic[C, T]):
     def backed_up(self) -> Iterator[tuple[KeyState[C, T], bool]]:
         """Yield a pair for each key with waiting messages.
 
-        The pair holds the key's state, and whether a failed message blocks the key.
+        The pair has the key's state, and whether a failed message blocks the key.
         """
         if self._moved:
             self._rebuild_ready()

@@ -56,7 +56,7 @@ class SharedSubscriptions:
             return
         is_recorded = subscription.created is None or subscription.created.done()
         if is_recorded and self._replica.site.level() >= REPLICATION:
-            self._record_shared(name, subscription.progress.start)
+            self._record_shared(name, subscription.start)
 
     def _record_shared(self, name: str, start: int) -> None:
         deleted = self._state.shared.get(name)

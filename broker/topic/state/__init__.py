@@ -7,6 +7,8 @@ selects messages of one log entry.
 - `record_table`: encodes and decodes all kinds of records, including those of features.
 - `record_format`, `record_fields`: how a module declares its records, and encodes their fields.
 - `state_records`: the records of subscriptions, producers and checkpoints.
+- `progress`: alone changes a subscription's `cursor`, failures and `aborted_inputs`.
+- `aborted_inputs`: the messages that aborted transactions had acknowledged.
 - `cursor`: a subscription's acknowledged messages.
 - `redelivery`: how often a subscription's messages failed, and when they are due again.
 - `suspects`: messages that may have crashed a consumer.

@@ -3,15 +3,17 @@
 Delivery itself is in `broker.topic.dispatch`.
 
 - `subscription`: the `Subscription` class. Most other modules here are its helpers.
-- `view`: the members of `Subscription` that the helpers use.
-- `acknowledging`: applies acknowledgements and makes them durable.
+- `view`: what the helpers need from `Subscription`.
+- `acknowledging`: applies acknowledgements.
+- `progress_writer`: makes acknowledgements and failures durable.
 - `redelivering`: applies negative acknowledgements.
-- `positioning`: starts dispatch at the cursor, and seeks.
+- `positioning`: starts dispatch at the cursor, and finds the target of a seek.
 - `queue_operations`: what a queue asks of its subscription.
+- `pending`: what transactions ask of a subscription.
 - `aborts`: redelivers the inputs of aborted transactions before later messages.
 - `epoch_order`: keeps keys in order across a resize.
 - `start`: chooses the start position of a new subscription.
-- `admission`: checks whether a consumer may join.
+- `admission`: checks whether a consumer may join, and adds it.
 - `agreement`: checks a joining consumer's settings against the subscription's settings.
 - `group_members`: the consumers of a group that may have different filters.
 - `subscription_filter`: the stored message filter.

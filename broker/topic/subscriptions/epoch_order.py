@@ -47,7 +47,7 @@ class EpochOrder:
     def finished_floor(self) -> int:
         """Return the ordinal below which all messages that end there are durably acknowledged.
 
-        A chunked message counts where it ends, so one whose producer has died holds nothing back.
+        A chunked message counts where it ends, so one whose producer has died delays nothing.
         """
         subscription, cursor = self._subscription, self._subscription.cursor
         early = subscription.dispatcher.early_chunks()
@@ -106,7 +106,7 @@ class EpochOrder:
 
     @property
     def waiting_for(self) -> str:
-        """What the next messages are waiting for, or "" if no mark holds them back."""
+        """What the next messages are waiting for, or "" if no mark stops them."""
         if self._gate.reached(with_messages=True) is None:
             return ""
         if self._gate.is_waiting and self._wait is not None:

@@ -59,7 +59,7 @@ class GroupMembers:
         self.filters: dict[ConsumerSession, MessageFilter | None] = {}
         self._counts: Counter[MessageFilter | None] = Counter()
         self.holders: dict[Callable[[MessageFilter | None], None], None] = {}
-        """For each member that holds messages of others, a function that returns a filter's."""
+        """For each member that has messages of others, a function that returns a filter's."""
         self._returning: dict[MessageFilter | None, float] = {}
         """The filters of disconnected members, each with the time until which it counts."""
         self._reported: frozenset[MessageFilter | None] = frozenset()

@@ -357,6 +357,11 @@ class Subscription:
         return self.progress.durable_floor
 
     @property
+    def start(self) -> int:
+        """The ordinal at which the subscription started, or a later one if that is unknown."""
+        return self.progress.start
+
+    @property
     def epoch(self) -> int:
         """A number that grows with each seek."""
         return self.progress.epoch
