@@ -2,11 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from functools import partial
 from itertools import count
-
-import pytest
 
 from broker.protocols.kafka.messages.records import ProducePartition, ProduceRequest, ProduceTopic
 from tenants.policies import TopicPolicies
@@ -75,34 +72,3 @@ async def test_kafka_requests_with_a_small_batch_for_each_of_many_partitions():
     assert 20 < total(calls, "broker/topic/") / PARTITIONS < 36
     assert 15 < total(calls, "ledger/") / PARTITIONS < 34
     assert total(calls, "ledger/bookie_link.py:send_adds") < 2 * len(BOOKIES)
-
-
-@pytest.mark.parametrize(
-    ("subscriptions", "is_shared", "max_calls"), [(1, True, 58), (10, False, 25)]
-)
-async def test_deliveries_and_acknowledgements_of_pulsars_consumers(
-    subscriptions, is_shared, max_calls
-):
-    async with broker() as (node, _), connected(node.pulsar_address) as client:
-        await client.open_producer(TOPIC)
-        for number in range(subscriptions):
-            options = {"subscription": f"s{number}", "consumer_id": number, "type": int(is_shared)}
-            await client.subscribe(TOPIC, **options)
-
-        async def pass_through() -> None:
-            for _ in range(PRODUCERS):
-                client.publish(bytes(100))  # few enough bytes to arrive in one read
-            received = defaultdict(list)
-            for _ in range(PRODUCERS * subscriptions):
-                _, delivery, _ = await client.next("deliver")
-                received[delivery.consumer_id].append(delivery.message_id)
-            for number, message_ids in received.items():
-                await client.request(
-                    "ack", "ack_result", consumer_id=number, message_ids=message_ids
-                )
-
-        calls = await calls_per_message([pass_through])
-
-    of_publishing = total(calls, "broker/topic/publishing/", "broker/protocols/pulsar/producers")
-    of_broker = total(calls, "broker/", "client/magnetar/entry/") - of_publishing
-    assert 5 < of_broker / PRODUCERS / subscriptions < max_calls

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from random import Random
 
 import pytest
 
@@ -39,3 +40,18 @@ def test_quantiles_are_interpolated_within_a_bucket() -> None:
 
     found = quantiles_ms(histogram.counts)
     assert (found["0.5"], found["0.99"], found["1.0"]) == pytest.approx((1.51, 150, 200), rel=0.01)
+
+
+def test_ages_are_counted_as_single_observations_would_be():
+    random = Random(1)
+    near_bounds = [round(bound * 1000) + off for bound in SECONDS for off in (-1, 0, 1)]
+    for _ in range(50):
+        times_ms = sorted(1_000_000 - age for age in random.choices([-5, *near_bounds], k=30))
+        together = Histogram(SECONDS, 0)
+        singly = Histogram(SECONDS, 0)
+
+        together.observe_ages(1_000_000, times_ms)
+        for time_ms in times_ms:
+            singly.observe(max(1_000_000 - time_ms, 0) / 1000)
+
+        assert (together.counts, together.sum) == (singly.counts, pytest.approx(singly.sum))

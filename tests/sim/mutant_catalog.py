@@ -561,7 +561,7 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
-        "whole_entries_ignore_holes",
+        "run_ignores_holes",
         "entries that are sent together include acknowledged ones",
         (
             "broker/topic/dispatch/next_run.py",
@@ -571,7 +571,7 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
-        "whole_acknowledgements_not_written",
+        "run_acknowledgements_not_written",
         "M4: entries that are acknowledged together are left out of the next record",
         (
             "broker/topic/state/progress.py",
@@ -1646,6 +1646,16 @@ CATALOG: tuple[Mutant, ...] = (
             "broker/topic/log/log_reader.py",
             "limit = min(self.limit, self.log.transactions.open_from)",
             "limit = self.limit",
+        ),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_aborted_sent_in_a_run",
+        "a run from the tail cache includes the entries of aborted transactions",
+        (
+            "broker/topic/log/topic_log.py",
+            "in transactions.aborted.between(first, run.ordinals[-1]):",
+            "in ():",
         ),
         workload="transactions",
     ),

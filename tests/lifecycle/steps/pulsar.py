@@ -98,8 +98,12 @@ async def consume_with_pulsar(world: World, subscription: Subscription) -> None:
         for _ in range(3):
             await client.request("get_last_id", "last_id", stream_id=1)
         delivered = sum(command[0] == "deliver" for command in client.unread)
+        has_receipts = delivered % 2 == 0
         for body, payloads in [await client.receive() for _ in range(delivered)][::2]:
-            await client.acknowledge(body.message_id)
+            if has_receipts:
+                await client.acknowledge(body.message_id)
+            else:  # the close stores them
+                client.send("ack", consumer_id=1, message_ids=[body.message_id])
             subscription.owed -= {*map(int, payloads)}
         await client.request("close_consumer", stream_id=1)
     world.note(f"{delivered} batches")
