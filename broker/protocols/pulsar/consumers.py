@@ -343,8 +343,8 @@ class Consumer:
         if self._parts.is_empty and not (self._cuts_erased or self._unsent.messages):
             frames = self._encoder.frames(delivery)
             if None not in frames:
-                data = self._encoder.join(cast("list[Frame]", frames))
-                self._traffic.count_out(delivery.messages, len(data))
+                data, batch_bytes = self._encoder.join(cast("list[Frame]", frames))
+                self._traffic.count_out(delivery.messages, batch_bytes)
                 self._client.write(data)
                 return
         for one in delivery.singly():

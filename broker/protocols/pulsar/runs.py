@@ -45,12 +45,15 @@ class RunEncoder:
         """Return each entry's frame, or None if it is not a batch of Pulsar that fits."""
         return delivery.encoded(self._form, self._encode)
 
-    def join(self, frames: list[Frame]) -> bytes:
+    def join(self, frames: list[Frame]) -> tuple[bytes, int]:
+        """Return these frames for this consumer, and the size of their batches."""
         if len(frames) == 1:
-            return self._own.join(frames[0])
+            return self._own.join(frames[0]), len(frames[0][1])
+        heads, batches = zip(*frames, strict=True)
         parts = [self._own] * (3 * len(frames))
-        parts[0::3], parts[2::3] = zip(*frames, strict=True)
-        return b"".join(parts)
+        parts[0::3] = heads
+        parts[2::3] = batches
+        return b"".join(parts), sum(map(len, batches))
 
     def _encode(self, entries: Entries) -> tuple[list[Frame | None], int]:
         message_id = pb.MessageId(ledger_id=entries[0].ledger_id, partition=self._partition)

@@ -685,6 +685,7 @@ class Subscription:
             on_done(refusal)
         else:
             individual, cumulative = self.acknowledging.since_seek(individual, cumulative)
+            is_awaited |= self._recalled or self.dispatcher.is_paused  # the topic may close
             self.acknowledging.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
 
     def write_acknowledgements(self) -> None:

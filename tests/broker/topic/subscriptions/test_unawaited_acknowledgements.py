@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 from broker.topic.state.state_records import Acknowledged
@@ -73,6 +75,24 @@ async def test_they_wait_for_one_write(no_timer, writes, event):
 
         assert len(writes) == 1
         assert await (await Subscriber.open(await made.broker("b2"))).receive(1) == [b"2"]
+
+
+async def test_one_that_arrives_while_the_topic_closes_does_not_wait(no_timer):
+    async with world() as made:
+        node = await made.broker()
+        consumer, results = await three_of_four_acknowledged(node)
+        for bookie in made.ground.bookies.bookies.values():
+            bookie.held = True
+        closing = asyncio.create_task((await node.topic()).close())
+        await settle()
+
+        last = position_of(consumer.deliveries[2])
+        consumer.session.acknowledge([last], None, results.append, is_awaited=False)
+        for bookie in made.ground.bookies.bookies.values():
+            bookie.release()
+        await closing
+
+        assert results == [None] * 4
 
 
 async def test_a_change_of_properties_does_not_count_them_as_durable(no_timer):
