@@ -15,7 +15,7 @@ from tests.sim.loop import SimulationError
 
 Key = tuple[str, int]
 QUIET_S = 1.0
-DELIVERY_S = 15.0
+DELIVERY_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,12 +74,13 @@ def _keys(messages: list[Appended] | list[StoredMessage]) -> set[Key]:
 
 
 async def _until_delivered(restored: RestoredWorld, consumer: SimConsumer) -> None:
-    """Wait until nothing is delayed, forwarded or delivered any more."""
+    """Wait until nothing is delayed, forwarded, read or delivered any more."""
     for _ in range(int(DELIVERY_S / QUIET_S)):
         count = len(consumer.received)
         await restored.process.clock.sleep(QUIET_S)
         topic = restored.process.broker.registry.get(TOPIC)
         is_busy = not restored.subscribed or topic.schedule.count or topic.is_forwarding
+        is_busy = is_busy or topic.subscription_named(SUBSCRIPTION).dispatcher.is_reading
         if not is_busy and count == len(consumer.received):
             return
     raise SimulationError(f"B5 {TOPIC} or {DEAD} does not come to rest in the restored cluster")
