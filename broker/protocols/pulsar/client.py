@@ -48,6 +48,7 @@ class Client:
         self.streams = 0
         """The number of producers and consumers, including those that are opening."""
         self.is_closed = False
+        self._was_full = False
         self.on_drained: Callable[[], None] = lambda: None
         self._transport = transport
         self._loop = asyncio.get_running_loop()
@@ -67,8 +68,20 @@ class Client:
         self.write(encode(name, **fields))
 
     def backlog_bytes(self) -> int:
-        """Return the size by which dispatch decides whether to pause."""
-        return self._backlog_limit if self.unsent.is_full else self.unsent_bytes()
+        """Return the size by which dispatch decides whether to pause.
+
+        A full connection stays so until it has drained. Otherwise one busy consumer could keep
+        refilling it, and the others would never be resumed.
+        """
+        size_bytes = self.unsent_bytes()
+        if size_bytes >= self._backlog_limit:
+            self._was_full = True
+        return self._backlog_limit if self._was_full or self.unsent.is_full else size_bytes
+
+    def drained(self) -> None:
+        """Resume delivery, because the socket has room."""
+        self._was_full = False
+        self.on_drained()
 
     @property
     def is_full(self) -> bool:
@@ -91,7 +104,7 @@ class Client:
         if after_bytes > self._backlog_limit + MAX_UNSENT_BYTES:
             self.abort("it does not read its responses")
         elif after_bytes <= self._backlog_limit // 4 < before_bytes:
-            self.on_drained()
+            self.drained()
 
     # --- reading
 

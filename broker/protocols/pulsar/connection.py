@@ -78,7 +78,7 @@ class PulsarConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resume delivery, because the socket has room."""
         self.client.unsent.clear()
-        self._consumers.resume()
+        self.client.drained()
 
     def data_received(self, data: bytes) -> None:
         """Handle the complete commands. An invalid or unexpected one drops the connection."""

@@ -128,6 +128,9 @@ class Consumers:
 
         The consumers are served in rotation until it is full. The next call continues there.
         """
+        for consumer in self._all.values():
+            if consumer.session is not None:
+                consumer.session.unpark()  # or else the first would get its subscription's backlog
         for consumer in [*self._all.values()]:
             if self.client.is_full:
                 return

@@ -214,6 +214,11 @@ class ConsumerSession(Consumer):
             self.permits += messages
             self._dispatcher.offer(self)
 
+    def unpark(self) -> None:
+        """Let the next pass consider this consumer, without starting one."""
+        if self.parked:
+            self._dispatcher.unpark(self)
+
     def resume(self, *, at_once: bool = False) -> None:
         """Resume dispatch after the stream has drained, in the next turn or else `at_once`."""
         if not self.closed:

@@ -77,7 +77,7 @@ class Dispatcher(Generic[C]):
         self._log_reader = reader
         self._reader = FilteredLog(reader, host, self.schedule)
         self._outstanding = Outstanding(
-            mode, on_capacity=self._on_capacity, on_released=self._on_released
+            mode, on_capacity=self.unpark, on_released=self._on_released
         )
         self._in_flight = self._outstanding.in_flight
         self._waiting = self._outstanding.waiting
@@ -226,6 +226,10 @@ class Dispatcher(Generic[C]):
         if self._can_proceed():
             (self.dispatch if at_once else self.schedule)()
 
+    def unpark(self, consumer: Consumer) -> None:
+        """Let the next pass consider a consumer again that could not take messages."""
+        self._picker.offer(consumer)
+
     def offer_all(self) -> None:
         """Schedule a pass for all consumers. Call this after a delivery limit has changed."""
         for consumer in self.consumers:
@@ -284,9 +288,6 @@ class Dispatcher(Generic[C]):
     def _on_timer(self) -> None:
         self._timer = None
         self.schedule()
-
-    def _on_capacity(self, consumer: Consumer) -> None:
-        self._picker.offer(consumer)
 
     def _on_released(self, key: EntryKey) -> None:
         self._cache.drop(key)
