@@ -571,6 +571,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
+        "run_ignores_failures",
+        "a new owner sends messages that have failed before as if they were new",
+        ("broker/topic/dispatch/next_run.py", "if first < progress.failures_end:", "if False:"),
+        workload="cluster",
+    ),
+    _mutant(
         "run_acknowledgements_not_written",
         "M4: entries that are acknowledged together are left out of the next record",
         (

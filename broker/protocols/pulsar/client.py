@@ -165,6 +165,7 @@ class Client:
 
     def close(self) -> None:
         """Send what was written, and close the connection."""
+        self.on_drained = lambda: None
         self._frames.flush()
         self._transport.close()
 

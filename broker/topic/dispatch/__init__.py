@@ -34,7 +34,7 @@ The work:
 - `sender`: sends a run, or a part of one entry.
 - `capacity`: applies permits and limits.
 - `picker`, `failover`: pick the consumer for the next message.
-- `shares`: divides an entry or a run among consumers.
+- `shares`: divides an entry among consumers.
 - `outcomes`: decides between redelivery, a delay and dead-lettering.
 - `entry_cache`: caches the entries of waiting messages.
 - `partly_sent`: evicts the entries of queued messages, and reads them again.

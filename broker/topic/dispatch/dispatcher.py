@@ -109,7 +109,7 @@ class Dispatcher(Generic[C]):
         """Woken by each pass, by durable acknowledgements, by a leaving consumer and by `close`."""
         self._is_scheduled = False
         self._is_running = False
-        self._is_watched = True
+        self._needs_pass_anyway = True
         """Whether more capacity needs a pass even if everything is delivered."""
         self._timer: asyncio.TimerHandle | None = None
         self.change_mode(mode)
@@ -188,7 +188,7 @@ class Dispatcher(Generic[C]):
         free_when_unused(self, self._sender)
 
     def _clear(self) -> None:
-        self._is_watched = True
+        self._needs_pass_anyway = True
         self._outstanding.clear()
         self._outcomes.stop_timer()
         self._cache.close()
@@ -244,7 +244,9 @@ class Dispatcher(Generic[C]):
             self.activity.wake()
 
     def _can_proceed(self) -> bool:
-        return self._is_watched or self._outstanding.has_unsent or not self._reader.at_end
+        return (
+            self._needs_pass_anyway or self._outstanding.has_undelivered or not self._reader.at_end
+        )
 
     def _run_scheduled(self) -> None:
         self._is_scheduled = False
@@ -256,7 +258,7 @@ class Dispatcher(Generic[C]):
             self.schedule()
             return
         self.activity.wake()  # the waiting tasks run after this pass
-        self._is_watched = True
+        self._needs_pass_anyway = True
         if self.is_paused:
             return
         if not self._host.may_dispatch() or (self._throttle.queues and not self._throttle.admits()):
@@ -279,7 +281,7 @@ class Dispatcher(Generic[C]):
         if sender.budget <= 0:
             self.schedule()
         else:
-            self._is_watched = self._host.pass_ended() or self._picker.switching
+            self._needs_pass_anyway = self._host.pass_ended() or self._picker.switching
 
     def _wake_in(self, seconds: float) -> None:
         if self._timer is None:
@@ -312,7 +314,7 @@ class Dispatcher(Generic[C]):
         self.consumers.append(consumer)
         self._sender.count_consumer(consumer, 1)
         self._outstanding.join(consumer)
-        self._is_watched = True
+        self._needs_pass_anyway = True
         self.is_paused = False
 
     def leave(self, consumer: C, *, lost: bool = False) -> None:
@@ -548,7 +550,7 @@ class Dispatcher(Generic[C]):
     @property
     def delivered_everything(self) -> bool:
         """Whether no stored message awaits delivery or redelivery."""
-        return not self._outstanding.has_unsent and self._reader.at_end
+        return not self._outstanding.has_undelivered and self._reader.at_end
 
     @property
     def has_sent_all_read(self) -> bool:

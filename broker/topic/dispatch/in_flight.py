@@ -93,6 +93,12 @@ class InFlightRun:
         ordinals = self.ordinals
         return [(ordinals[at], ordinals[at + 1] - ordinals[at]) for at in self.places(mask)]
 
+    def forget_keys(self, mask: int) -> None:
+        """Free the keys of acknowledged messages, which one slow message would otherwise keep."""
+        if (keys := self.keys) is not None and self.mask:
+            for index in set_bits(mask):
+                keys[index] = None
+
     def count_entries(self) -> int:
         """Update `entries_in_flight` after a change of `mask`, and return its growth."""
         before = self.entries_in_flight
@@ -324,7 +330,8 @@ class InFlight:
             length = len(run.ordinals) - 1
             if place < length:
                 return run
-            has_room = length < MAX_ENTRIES and ordinals[0] - run.first_ordinal < MAX_MESSAGES
+            max_messages = MAX_MESSAGES if run.keys is None else MAX_ENTRIES
+            has_room = length < MAX_ENTRIES and ordinals[0] - run.first_ordinal < max_messages
             if has_room and place == length and run.ordinals[-1] == ordinals[0]:
                 run.ordinals += ordinals[1:]
                 return run

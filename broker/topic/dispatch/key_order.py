@@ -143,7 +143,7 @@ class KeyOrder(Generic[C, T]):
     def route(self, keys: Keys, mask: int, capacity: Callable[[C], int]) -> Routed[C]:
         """Assign new messages to consumers by key. The bitmap `mask` selects the messages.
 
-        The messages must belong to the log's next entry. `capacity` returns how many messages a
+        The messages must be the log's next ones. `capacity` returns how many messages a
         consumer may get now. It is called once per consumer.
         """
         return (

@@ -228,21 +228,23 @@ class OrderedPass:
     def _route_run(self, max_messages: int) -> bool:
         """Route the next entries like one batch, as far as each is one message with a key."""
         sender = self._sender
-        if not self._order.sticky or self._order.ranges is not None or sender.pulled_consumers:
+        if not self._order.sticky or self._order.ranges is not None:
             return False
-        if (found := next_run(sender, max_messages, sender.capacity.last_free_bytes)) is None:
+        max_bytes = sender.capacity.last_free_bytes
+        found = next_run(sender, max_messages=max_messages, max_bytes=max_bytes)
+        if found is None:
             return False
         run, start, end = found
         if run.entries[start].count > 1:
             return False
-        all_keys, first = run.derived(single_keys, start, single_keys)
-        keys = all_keys[start - first : end - first]
+        keys = run.derived(single_keys, start, end, single_keys)[start:end]
         if None in keys and not (keys := keys[: keys.index(None)]):
             return False
         routed = self._outstanding.route(keys, full_mask(len(keys)), sender.capacity.strictly_of)
         for index in set_bits(routed.aside):
             self._set_aside(run.entries[start + index], [keys[index]], 1, NEVER_FAILED)
-        sender.send_run((run, start, start + len(keys)), keys, routed.sent)
+        places_of = {one: set_bits(mask << start) for one, mask in routed.sent.items()}
+        sender.send_run((run, start, start + len(keys)), keys, routed.sent, places_of)
         return True
 
     def _route(self, entry: StoredEntry, mask: int) -> None:

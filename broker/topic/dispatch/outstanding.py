@@ -139,7 +139,7 @@ class Outstanding:
         return self.redeliveries, self.unsent, self.unrouted
 
     @property
-    def has_unsent(self) -> bool:
+    def has_undelivered(self) -> bool:
         """Whether any message is queued or waiting."""
         return bool(self.waiting.entries or self.redeliveries or self.unsent or self.unrouted)
 
@@ -397,6 +397,7 @@ class Outstanding:
         self.acknowledged += hit.bit_count()
         if hit and run.keys is not None and self.order is not None:
             self.order.settled(run.first_ordinal, run.keys, hit)
+            run.forget_keys(hit)
         if hit != mask and self.waiting.entries:
             for place in run.places(mask ^ hit):
                 shift = run.ordinals[place] - run.first_ordinal

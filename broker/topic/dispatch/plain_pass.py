@@ -7,7 +7,6 @@ from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.next_run import next_run
 from broker.topic.dispatch.outstanding import Piece
 from broker.topic.dispatch.sender import Sender
-from broker.topic.dispatch.shares import divide
 from broker.topic.log.priority_reader import PriorityReader
 from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
@@ -28,7 +27,7 @@ class PlainPass:
         """Send messages until the pass's byte budget is spent or nothing more can be sent."""
         sender = self._sender
         while sender.budget > 0:
-            pieces = sender.next_queue() if sender.outstanding.has_unsent else None
+            pieces = sender.next_queue() if sender.outstanding.has_undelivered else None
             if pieces is not None and not (self._priorities and self._is_overtaken(pieces[0])):
                 if not sender.serve(pieces):
                     return
@@ -51,11 +50,17 @@ class PlainPass:
         consumer = sender.picker.first(capacity.has_any)
         if consumer is None or (limit := capacity.fresh()) <= 0:
             return False
-        is_alone = sender.step == NO_BOUND
-        max_messages = min(limit, capacity.left_of(consumer)) if is_alone else limit
-        stretch = next_run(sender, max_messages, capacity.last_free_bytes)
-        if stretch is not None and self._deal(stretch, consumer):
+        is_shared = sender.step != NO_BOUND
+        stretch = next_run(
+            sender,
+            max_messages=limit if is_shared else min(limit, capacity.left_of(consumer)),
+            max_bytes=capacity.last_free_bytes,
+        )
+        if stretch is not None and not is_shared:
+            self._send(stretch, consumer)
             return not sender.reader.at_end or capacity.is_at_bound(consumer)
+        if stretch is not None and self._deal(stretch):
+            return True
         entry = sender.reader.next()
         if entry is None:
             return False
@@ -70,35 +75,44 @@ class PlainPass:
             sender.outstanding.queue_first([Piece(entry, mask)], is_queue=sender.is_queue)
         return True
 
-    def _deal(self, stretch: Stretch, first: Consumer) -> bool:
-        """Send a run, beginning with the consumer that the picker has just returned.
+    def _send(self, stretch: Stretch, consumer: Consumer) -> None:
+        run, start, end = stretch
+        mask = (1 << run.ordinals[end] - run.ordinals[start]) - 1
+        self._sender.send_run(stretch, None, {consumer: mask}, {consumer: range(start, end)})
 
-        Several consumers alternate entry by entry, so that slow jobs are shared among idle workers.
-        Return False if the first entry has to be divided.
+    def _deal(self, stretch: Stretch) -> bool:
+        """Send a run's entries in rotation, so that slow jobs are shared among idle workers.
+
+        Stop at an entry that has to be divided. Return False if that is the first.
         """
         sender = self._sender
+        picker = sender.picker
         run, start, end = stretch
-        messages = run.ordinals[end] - run.ordinals[start]
-        if sender.step != NO_BOUND or sender.pulled_consumers:
-            if 1 < messages == end - start and not sender.pulled_consumers:
-                capacity_of = sender.capacity.strictly_of
-                everything = full_mask(messages)
-                masks = divide(
-                    sender.picker, capacity_of, everything, messages, 1, interleaved=True
-                )
-                if masks:
-                    sender.send_run(
-                        (run, start, start + max(masks.values()).bit_length()), None, masks
-                    )
-                return bool(masks)
-            stretch = run, start, start + 1
-            messages = run.ordinals[start + 1] - run.ordinals[start]
-            is_divided = messages > sender.step and first.takes_shares
-            if is_divided or messages > sender.capacity.left_of(first):
-                return False
-        sender.send_run(stretch, None, {first: (1 << messages) - 1})
-        sender.picker.served(first)
-        return True
+        ordinals = run.ordinals
+        capacities: dict[Consumer, int] = {}
+        masks: dict[Consumer, int] = {}
+        places_of: dict[Consumer, list[int]] = {}
+
+        def has_capacity(consumer: Consumer) -> bool:
+            if consumer not in capacities:
+                capacities[consumer] = sender.capacity.strictly_of(consumer)
+            return capacities[consumer] > 0
+
+        place = start
+        shift = 0
+        while place < end and (consumer := picker.first(has_capacity)) is not None:
+            count = ordinals[place + 1] - ordinals[place]
+            if count > capacities[consumer] or (count > sender.step and consumer.takes_shares):
+                break
+            capacities[consumer] -= count
+            masks[consumer] = masks.get(consumer, 0) | (1 << count) - 1 << shift
+            places_of.setdefault(consumer, []).append(place)
+            picker.served(consumer)
+            place += 1
+            shift += count
+        if masks:
+            sender.send_run((run, start, place), None, masks, places_of)
+        return bool(masks)
 
     def _queue_redelivered(self, entry: StoredEntry, mask: int) -> None:
         """Queue messages that were just read from the log, but have failed before."""

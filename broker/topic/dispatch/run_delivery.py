@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Sequence
 from typing import TypeVar
 
 from broker.api.requests import Delivery
-from broker.topic.log.run import Run
+from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
 
 T = TypeVar("T")
@@ -16,10 +16,11 @@ Entries = list[StoredEntry]
 class RunDelivery:
     """The first delivery of the entries at some places of a run. All of them are plain."""
 
-    __slots__ = ("epoch", "messages", "places", "run")
+    __slots__ = ("epoch", "messages", "places", "stretch")
 
-    def __init__(self, run: Run, places: Sequence[int], messages: int, epoch: int) -> None:
-        self.run = run
+    def __init__(self, stretch: Stretch, places: Sequence[int], messages: int, epoch: int) -> None:
+        self.stretch = stretch
+        """All entries that were sent together, including those for other consumers."""
         self.places = places
         self.messages = messages
         self.epoch = epoch
@@ -27,18 +28,17 @@ class RunDelivery:
     def encoded(self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]) -> list[T]:
         """Return the encoding of each entry. `form` must name all that `encode` depends on.
 
-        `encode` returns an item for each entry, and the memory that they use. It also gets entries
-        of the run that are not plain, whose items are never used.
+        `encode` returns an item for each entry, and the memory that they use.
         """
-        places = self.places
-        items, first = self.run.derived(form, places[0], encode)
-        if type(places) is range:
-            return items[places.start - first : places.stop - first]
-        return [items[place - first] for place in places]
+        run, start, end = self.stretch
+        items = run.derived(form, start, end, encode)
+        if len(self.places) == end - start:
+            return items[start:end]
+        return [*map(items.__getitem__, self.places)]
 
     def singly(self) -> list[Delivery]:
         """Return a delivery for each entry."""
-        entries = map(self.run.entries.__getitem__, self.places)
+        entries = map(self.stretch[0].entries.__getitem__, self.places)
         epoch = self.epoch
         return [Delivery(one.ledger_id, one.entry_id, one.body, b"", 0, epoch) for one in entries]
 

@@ -16,7 +16,6 @@ from broker.topic.dispatch.entry_cache import EntryCache
 from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.in_flight import Attempt, Keys
-from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.outstanding import Outstanding, Piece
 from broker.topic.dispatch.picker import ConsumerPicker
@@ -148,11 +147,17 @@ class Sender:
 
     # --- runs of new entries
 
-    def send_run(self, stretch: Stretch, keys: Keys | None, masks: Mapping[Consumer, int]) -> None:
+    def send_run(
+        self,
+        stretch: Stretch,
+        keys: Keys | None,
+        masks: Mapping[Consumer, int],
+        places_of: Mapping[Consumer, Sequence[int]],
+    ) -> None:
         """Send whole new entries, which need no decision, and advance the reader past them.
 
-        Bit 0 of each mask is the first message of the stretch. Unless one consumer gets all the
-        entries, each of them must have one message.
+        `masks` and `places_of` name the same entries for each consumer. Bit 0 of a mask is the
+        first message of the stretch.
         """
         run, start, end = stretch
         self.reader.skip(run, end)
@@ -164,29 +169,28 @@ class Sender:
             if self._first_attempt.abort_epoch != progress.abort_epoch:
                 self._first_attempt = Attempt(0, "", progress.abort_epoch)
             self.outstanding.sent(stretch, keys, masks, self._first_attempt)
-        all_messages = run.ordinals[end] - run.ordinals[start]
         offsets = run.offsets
-        places: Sequence[int]
-        sent = sent_messages = sent_bytes = 0
-        for consumer, mask in masks.items():
+        sent: list[int] = []
+        sent_messages = sent_bytes = 0
+        for consumer, places in places_of.items():
             if consumer.closed:  # sending to another one may have ended its connection
                 continue
-            if (messages := mask.bit_count()) == all_messages:
-                places = range(start, end)
+            if len(places) == end - start:
                 size_bytes = offsets[end] - offsets[start]
             else:
-                places = set_bits(mask << start)
                 size_bytes = 0
                 for place in places:
                     size_bytes += offsets[place + 1] - offsets[place]
-            sent |= mask
+            messages = masks[consumer].bit_count()
+            sent += places
             sent_messages += messages
             sent_bytes += size_bytes
             self._served[consumer] = None
-            consumer.offer(RunDelivery(run, places, messages, progress.epoch), messages, size_bytes)
+            delivery = RunDelivery(stretch, places, messages, progress.epoch)
+            consumer.offer(delivery, messages, size_bytes)
         times_ms: Sequence[int] = run.times_ms[start:end]
-        if sent_messages < all_messages:
-            times_ms = [times_ms[place] for place in set_bits(sent)]
+        if len(sent) < end - start:
+            times_ms = [run.times_ms[place] for place in sorted(sent)]
         self.budget -= (end - start) * ENTRY_COST_BYTES
         self._count(sent_messages, sent_bytes, times_ms)
 

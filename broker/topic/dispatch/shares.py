@@ -1,4 +1,4 @@
-"""Divides the messages of one entry or run among the consumers of a shared subscription."""
+"""Divides the messages of one entry among the consumers of a shared subscription."""
 
 from __future__ import annotations
 

@@ -61,6 +61,7 @@ class Run:
         """Tells the run's owner by how much `derived_bytes` has grown."""
         self.derived_bytes = 0
         self._derived: dict[Hashable, tuple[list[Any], int]] = {}
+        """The items for each name, and a bitmap of the places that have one."""
         self._checked = 0
         self._not_plain: tuple[int, ...] = ()
 
@@ -106,22 +107,22 @@ class Run:
         others = self._not_plain
         return others[bisect_left(others, start)] if others and others[-1] >= start else end
 
-    def derived(self, name: Hashable, start: int, derive: Derive[T]) -> tuple[list[T], int]:
-        """Return an item for each entry from some place up to `start` on, and that place.
+    def derived(self, name: Hashable, start: int, end: int, derive: Derive[T]) -> list[T]:
+        """Return a list by place, of which at least the items in `range(start, end)` are valid.
 
         The items, such as encoded frames, are kept under `name` for the other subscriptions.
         """
-        found = self._derived.get(name)
-        if found is None or found[1] > start:
-            found = self._derived[name] = ([], start)
-        items, first = found
-        if first + len(items) < len(self.entries):
-            more, size_bytes = derive(self.entries[first + len(items) :])
-            items += more
+        items, valid = self._derived.get(name) or ([], 0)
+        if missing := (1 << end) - (1 << start) & ~valid:
+            first = (missing & -missing).bit_length() - 1
+            end = missing.bit_length()
+            items += [None] * (end - len(items))
+            items[first:end], size_bytes = derive(self.entries[first:end])
+            self._derived[name] = items, valid | missing
             self.derived_bytes += size_bytes
             if self.on_derived is not None:
                 self.on_derived(self, size_bytes)
-        return found
+        return items
 
     def forget_derived(self) -> None:
         self._derived = {}

@@ -61,6 +61,7 @@ class Progress:
         "cursor",
         "durable_floor",
         "epoch",
+        "failures_end",
         "has_unwritten",
         "start",
     )
@@ -72,6 +73,8 @@ class Progress:
         self._durable = durable
         self.cursor = Cursor(floor, gaps)
         self.counts = RedeliveryCounts(recorded=durable)
+        self.failures_end = 0
+        """No entry that begins at or after this ordinal is in `counts`."""
         self.aborted = AbortedInputs(name, self.cursor)
         self.durable_floor = self.cursor.floor
         """The ordinal before which all messages are durably acknowledged."""
@@ -156,14 +159,20 @@ class Progress:
     def fail(self, first: int, mask: int, history: History) -> None:
         """Replace the history of some messages of the entry that begins at the ordinal `first`."""
         self.counts.set(first, mask, history)
+        self._note_failure(first)
 
     def raise_count(self, first: int, mask: int, count: int) -> None:
         """Raise the redelivery count of some messages of an entry to at least `count`."""
         self.counts.raise_to(first, mask, count)
+        self._note_failure(first)
 
     def suspect(self, first: int, mask: int) -> None:
         """Note that one of these messages may have crashed its consumer."""
         self.counts.suspects.add(first, mask)
+        self._note_failure(first)
+
+    def _note_failure(self, first: int) -> None:
+        self.failures_end = max(self.failures_end, first + 1)
 
     # --- transactions
 
@@ -172,6 +181,7 @@ class Progress:
         counts = self.counts
         for one in entries:
             counts.pending[one.first_ordinal] = counts.pending.get(one.first_ordinal, 0) | one.mask
+            self._note_failure(one.first_ordinal)
             if one.first_ordinal < floor:
                 counts.pending_below = max(counts.pending_below, one.first_ordinal)
 
@@ -231,6 +241,7 @@ class Progress:
         self.start = min(self.start, floor)
         self.cursor.reset(floor)
         self.counts.clear()
+        self.failures_end = 0
 
     # --- writing
 
@@ -282,11 +293,13 @@ class Progress:
             case Redelivered():
                 for counted in record.counts:
                     self.counts.restore(counted)
+                    self._note_failure(counted.first_ordinal)
             case PartlyAcknowledged():
                 self.counts.encrypted.restore(record)
             case Suspected():
                 for first, mask in record.marks:
                     self.counts.suspects.restore(first, mask)
+                    self._note_failure(first)
         self.durable_floor = self.cursor.floor
 
     def restore_mask(self, first: int, mask: int) -> None:

@@ -492,7 +492,10 @@ class Subscription:
         return Block.STATE_NOT_DURABLE if self._writer.is_stalled else None
 
     def pass_ended(self) -> bool:
-        """Check the limits and marks after a pass, and announce the end of a terminated topic."""
+        """Check the limits and marks after a pass, and announce the end of a terminated topic.
+
+        Return whether any of these has to be checked again after the next acknowledgement.
+        """
         is_at_bound = self._bound_monitor.check()
         has_mark = self.epoch_order.check()
         if is_terminated := self._host.terminated:
@@ -884,7 +887,7 @@ class Subscription:
         records = self.progress.seek(floor)
         floor = self.cursor.floor
         self.dispatcher.pause_for_seek()
-        self.positioning.restart(after)
+        self.positioning.restart(after)  # this forgets all outstanding messages
         for consumer in self.consumers:
             consumer.end_notified = False
             consumer.notify(Repositioned(self.epoch))

@@ -131,6 +131,33 @@ async def test_a_run_is_dealt_within_each_consumers_permits():
         assert got == [*range(57)]
 
 
+async def test_an_earlier_failure_costs_later_entries_no_search(monkeypatch):
+    async with world() as made:
+        node = await made.broker()
+        workers = [await Subscriber.open(node, shared=True, permits=1) for _ in range(2)]
+        publisher = await Publisher.open(node)
+        await publish_all(publisher, [publisher.batch(b"m") for _ in range(100)])
+        workers[0].session.negative([position_of(workers[0].deliveries[0])], delay_ms=3_600_000)
+        monkeypatch.delattr("broker.topic.state.redelivery.RedeliveryCounts.__contains__")
+
+        workers[1].session.add_permits(5)
+
+        await workers[1].receive(6)
+
+
+async def test_one_slow_message_keeps_no_other_key_in_memory():
+    async with world() as made:
+        node = await made.broker()
+        consumer = await Subscriber.open(node, kind=SubscriptionKind.KEY_SHARED)
+        publisher = await Publisher.open(node)
+        await publish_all(publisher, [publisher.batch(b"m", partition_keys=[k]) for k in "abcd"])
+
+        await consumer.acknowledge(*positions_of(consumer.deliveries[1:]))
+
+        (run,) = (await node.topic()).subscription_named("s").dispatcher._in_flight.runs()
+        assert run.keys == ["a", None, None, None]
+
+
 async def test_the_expired_start_of_a_run_is_not_delivered():
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(message_ttl_ms=60_000))

@@ -59,9 +59,25 @@ def test_each_entry_of_a_growing_run_is_encoded_once():
     for entry in entries(range(5)):
         cache.put_all([entry])
         for _ in range(3):
-            cache.run_of(1, 0).derived("frames", entry.entry_id, encode)
+            cache.run_of(1, 0).derived("frames", entry.entry_id, entry.entry_id + 1, encode)
 
     assert encoded == [*range(5)]
+
+
+def test_subscriptions_at_different_places_encode_only_what_is_missing():
+    cache = TailCache(1 << 30)
+    cache.put_all(entries(range(100)))
+    encoded = []
+
+    def encode(found):
+        encoded.extend(entry.entry_id for entry in found)
+        return [entry.entry_id for entry in found], 0
+
+    for start, end in (50, 54), (0, 2), (52, 56), (48, 52), (0, 2):
+        items = cache.run_of(1, 0).derived("frames", start, end, encode)
+        assert items[start:end] == [*range(start, end)]
+
+    assert encoded == [50, 51, 52, 53, 0, 1, 54, 55, 48, 49]
 
 
 def test_encoded_runs_count_towards_the_limit_and_go_before_the_entries():
@@ -71,7 +87,8 @@ def test_encoded_runs_count_towards_the_limit_and_go_before_the_entries():
         cache.put_all([entry])
         run = cache.run_of(1, entry.entry_id)
         runs[run] = None
-        assert run.derived("frames", entry.entry_id - run.entry_id, copies)[0][-1] == entry.body
+        place = entry.entry_id - run.entry_id
+        assert run.derived("frames", place, place + 1, copies)[place] == entry.body
 
         cached = [one for one in runs if cache.run_of(1, one.entry_id) is one]
         assert cache.size_bytes == sum(one.memory_bytes for one in cached) <= MIB
