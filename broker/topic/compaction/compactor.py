@@ -120,6 +120,11 @@ class Compactor:
         return self._task is not None
 
     @property
+    def is_rewriting(self) -> bool:
+        """Like `is_running`, but False while it only checks whether the minimum lag has passed."""
+        return self._task is not None and not self._waits_for_lag
+
+    @property
     def has_policy(self) -> bool:
         """Whether the topic is persistent, and its policies ask for compaction."""
         host = self._host

@@ -124,7 +124,7 @@ class Retention:
         compacted = [one for one in gone if _last_of(one) <= last_entry_of(run)]
         if len(compacted) == len(gone) or compactor.needed_from is None:
             await self._trim(gone[-1])
-        elif compactor.follows_retention and not compactor.is_running:
+        elif compactor.follows_retention and not compactor.is_rewriting:
             async with compactor.truncating(gone[-1].ledger_id):
                 await self._trim(gone[-1])
         elif compacted:

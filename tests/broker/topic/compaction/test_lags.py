@@ -178,6 +178,27 @@ async def test_retention_deletes_compacted_and_uncompacted_messages_oldest_first
     assert owned(cluster).log.managed.record.compaction == NOT_COMPACTED
 
 
+async def test_a_compaction_that_waits_for_its_lag_does_not_stop_retention(cluster, wait):
+    await create(cluster, retention_minutes=10, compaction_min_lag_ms=60 * MINUTE_MS, **EXPIRING)
+    await publish(cluster, "a=1")
+    await cluster.topics.compact(TOPIC)
+    await cluster.maintain()
+    wait(11)
+    await publish(cluster, "b=1")
+    await cluster.maintain()
+    wait(11)
+
+    async def has_expired() -> bool:
+        await cluster.maintain()
+        return await read_all(cluster, read_compacted=False) == []
+
+    await eventually(has_expired)
+    await publish(cluster, "c=1 c=2")
+    await set_policies(cluster, compaction_min_lag_ms=0)
+    await compact(cluster)
+    assert shown(await read_all(cluster)) == "c=2"
+
+
 async def test_an_expired_update_takes_the_compacted_value_before_it_along(cluster, wait):
     await create(cluster, retention_minutes=10, **EXPIRING)
     await publish(cluster, "a=1")
