@@ -49,6 +49,7 @@ from tests.lifecycle.verdict import (
 )
 from tests.lifecycle.world import KEYS, PRODUCER, World, full, key_of
 from tests.sim.kafka import wire
+from tests.sim.kafka.batches import records_in
 from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember, acquired_in, partitions_in
 
 RETRIABLE = (
@@ -352,7 +353,8 @@ class Group:
             for batch in wire.batches_in(records):
                 header = kafka.header_of(batch)
                 offset = header.base_offset + header.last_offset_delta + 1
-                found[offset] = {*wire.values_in(batch).values()} if header.records else set()
+                has_values = header.records and not header.attributes & kafka.CONTROL
+                found[offset] = {one.value for one in records_in(batch)} if has_values else set()
         return found
 
 
