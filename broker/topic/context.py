@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import CompactionContext
@@ -16,6 +16,7 @@ from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
+from broker.topic.subscriptions.write_timer import WriteTimer
 from magnetar.runtime.clock import Clock
 
 
@@ -28,6 +29,7 @@ class TopicContext:
     gate: DispatchGate
     counters: TopicCounters
     turn: PublishTurn
+    write_timer: WriteTimer = field(default_factory=WriteTimer)
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext

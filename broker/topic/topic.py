@@ -130,6 +130,7 @@ class Topic:
         )
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
         self.features = TopicFeatures(self, context.features)
+        self.write_timer = context.write_timer
         self.subscribing = Subscribing(self, limits, clock)
         self.state = TopicState(log, self.features, context, self.subscribing.restored, self.fail)
         self.level = context.level

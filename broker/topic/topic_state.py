@@ -335,6 +335,8 @@ class TopicState:
         return self._records.encode(record)
 
     def _is_readable_by_all(self, record: StateRecord) -> bool:
+        if type(record) is Acknowledged:  # by far the most frequent
+            return True
         if isinstance(record, ConsumersCounted | SeeksCounted):
             return self.level() >= TOPIC_SUBSCRIPTIONS
         if isinstance(record, PropertiesSet):

@@ -6,6 +6,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `view`: what the helpers need from `Subscription`.
 - `acknowledging`: applies acknowledgements.
 - `progress_writer`: makes acknowledgements and failures durable.
+- `write_timer`: begins the writes that nobody awaits, for all subscriptions together.
 - `redelivering`: applies negative acknowledgements.
 - `positioning`: starts dispatch at the cursor, and finds the target of a seek.
 - `queue_operations`: what a queue asks of its subscription.

@@ -7,24 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
-from typing import Final
 
 from broker.settings import BrokerLimits
 from broker.topic.on_done import OnDone, done
 from broker.topic.state.progress import Write
 from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.write_timer import WriteTimer
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
-INTERVAL_S: Final = 0.1
-"""Acknowledgements that nobody awaits are written at the next multiple of this time.
-
-All subscriptions of a broker therefore write together, and share their requests to the bookies.
-"""
-
 
 class ProgressWriter:
-    def __init__(self, subscription: SubscriptionView, limits: BrokerLimits, clock: Clock) -> None:
+    def __init__(
+        self, subscription: SubscriptionView, timer: WriteTimer, limits: BrokerLimits, clock: Clock
+    ) -> None:
         self._subscription = subscription
         self._progress = subscription.progress
         self._limits = limits
@@ -36,7 +32,7 @@ class ProgressWriter:
         """The number of records of failures and suspects that are being written."""
         self._is_due = False
         """Whether the next write is to begin as soon as possible."""
-        self._timer: asyncio.TimerHandle | None = None
+        self._timer = timer
         self._is_closed = False
         self._ended_by: MagnetarError | None = None
         """The error that stopped all writes, or None."""
@@ -93,22 +89,18 @@ class ProgressWriter:
                 asyncio.get_running_loop().call_soon(self._write)
 
     def _write_later(self) -> None:
-        if self._timer is None and not (self._is_due or self._is_closed):
-            delay_s = INTERVAL_S - self._clock.monotonic_s() % INTERVAL_S
-            self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
+        if not (self._is_due or self._is_closed):
+            self._timer.add(self._on_timer)
 
     def _on_timer(self) -> None:
-        self._timer = None
-        self.write_soon()
-
-    def _stop_timer(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        if self._writing_since_s is not None:
+            self._is_due = True
+        elif not self._is_due:
+            self._write()
 
     def _write(self) -> None:
         self._is_due = False
-        self._stop_timer()
+        self._timer.discard(self._on_timer)
         if self._is_closed:
             return
         for record in self._progress.take_failures():
@@ -153,4 +145,4 @@ class ProgressWriter:
 
     def close(self) -> None:
         self._is_closed = True
-        self._stop_timer()
+        self._timer.discard(self._on_timer)

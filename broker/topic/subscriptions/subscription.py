@@ -73,6 +73,7 @@ from broker.topic.subscriptions.progress_writer import ProgressWriter
 from broker.topic.subscriptions.redelivering import Redelivering
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from broker.topic.subscriptions.subscription_options import SubscriptionOptions, failures_block_keys
+from broker.topic.subscriptions.write_timer import WriteTimer
 from ledger.position import Position
 from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.together import all_done
@@ -103,6 +104,7 @@ class SubscriptionHost(Protocol):
     dispatch_rates: tuple[RateQueue, ...]
     dispatch_guard: DispatchGuard
     meters: Meters
+    write_timer: WriteTimer
 
     @property
     def name(self) -> str: ...
@@ -248,7 +250,7 @@ class Subscription:
         """Only the modules of this package and the consumers' sessions use it."""
         self.consumers = self.dispatcher.consumers
         self.traffic = self.dispatcher.traffic
-        self._writer = writer = ProgressWriter(self, limits, clock)
+        self._writer = writer = ProgressWriter(self, self._host.write_timer, limits, clock)
         self._aborts = aborts = Aborts(self)
         self.acknowledging = acknowledging = Acknowledging(
             self,

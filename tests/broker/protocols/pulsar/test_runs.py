@@ -43,7 +43,7 @@ async def test_consumers_with_other_ids_and_epochs_get_their_own_frames(monkeypa
 
 
 async def test_a_close_stores_the_acknowledgements_without_a_receipt(monkeypatch):
-    monkeypatch.setattr("broker.topic.subscriptions.progress_writer.INTERVAL_S", 1e12)
+    monkeypatch.setattr("broker.topic.subscriptions.write_timer.INTERVAL_S", 1e12)
     async with broker() as (node, _), connected(node.pulsar_address) as client:
         await client.open_producer(TOPIC)
         await client.subscribe(TOPIC)

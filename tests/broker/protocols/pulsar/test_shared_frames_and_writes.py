@@ -38,7 +38,7 @@ async def test_each_subscription_gets_its_own_id_and_epoch_across_ledgers():
 async def test_an_unload_keeps_acknowledgements_without_a_receipt_unless_a_seek_follows_them(
     step, backlog, monkeypatch
 ):
-    monkeypatch.setattr("broker.topic.subscriptions.progress_writer.INTERVAL_S", 1e12)
+    monkeypatch.setattr("broker.topic.subscriptions.write_timer.INTERVAL_S", 1e12)
     async with broker() as (node, sdk), connected(node.pulsar_address) as client:
         await client.subscribe(TOPIC, type=SubscriptionKind.SHARED)
         await client.open_producer(TOPIC)

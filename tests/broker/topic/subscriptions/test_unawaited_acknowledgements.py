@@ -14,7 +14,7 @@ from tests.support.waiting import eventually
 
 @pytest.fixture
 def no_timer(monkeypatch):
-    monkeypatch.setattr("broker.topic.subscriptions.progress_writer.INTERVAL_S", 1e12)
+    monkeypatch.setattr("broker.topic.subscriptions.write_timer.INTERVAL_S", 1e12)
 
 
 @pytest.fixture
