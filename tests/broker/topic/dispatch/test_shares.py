@@ -37,7 +37,7 @@ def step_by_step(picker, mask: int, limit: int, step: int) -> dict[int, int]:
 
 
 def order_of(picker) -> list[list[int]]:
-    return [[one.number for one in ring._turns] for ring in picker._rings.values()]
+    return [[one.number for one in ring] for ring in picker._rings.values()]
 
 
 @pytest.mark.extended
