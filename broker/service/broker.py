@@ -553,6 +553,11 @@ class Broker:
         return self.serving and self._store.state is SessionState.CONNECTED
 
     @property
+    def has_metadata(self) -> bool:
+        """Whether the broker is ready, and the metadata store has responded recently."""
+        return self.ready and not self._store.silence_s()
+
+    @property
     def incarnation(self) -> str:
         """The random id of this broker's current registration in the cluster.
 

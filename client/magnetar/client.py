@@ -125,7 +125,7 @@ class Client(Handling, Closable):
             other), as in `magnetar://a1,a2;b1,b2`. Each namespace then uses one site at a time. The
             default is `MAGNETAR_SERVICE_URL`, or else `magnetar://127.0.0.1:6650`.
         operation_timeout_seconds: The time limit of an operation, including its retries.
-        connection_timeout_ms: The time limit of one attempt at one broker.
+        connection_timeout_ms: How long one attempt waits for a broker that sends nothing.
         keep_alive_interval_seconds: How often the client and the broker send a keep-alive on an
             idle connection, so that proxies do not close it. At least 0.05. The client reconnects
             if a broker is silent for three intervals and then does not respond.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from typing import Final, TypeVar
 
 import grpc
@@ -18,7 +19,7 @@ from broker.service.broker import Broker
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.listener_name import LISTENER_VARIABLE
-from magnetar.wire.lookup_topics import MAX_LOOKUPS
+from magnetar.wire.lookup_topics import MAX_LOOKUPS, WAITING_INTERVAL_S
 
 REPLY_LINGER_S: Final = 0.02
 """How long a reply waits for others of its call, so that they share a frame."""
@@ -59,7 +60,7 @@ class LookupService:
             for request in requests
         ]
         try:
-            await _write_replies(tasks, context)
+            await _write_replies(tasks, context, lambda: self._broker.has_metadata)
         except NotServing as error:
             await context.abort(grpc.StatusCode.UNAVAILABLE, str(error))
         finally:
@@ -116,11 +117,17 @@ class LookupService:
             )
 
 
-async def _write_replies(tasks: list[asyncio.Task[pb.LookupReply]], context: Context) -> None:
+async def _write_replies(
+    tasks: list[asyncio.Task[pb.LookupReply]], context: Context, can_finish: Callable[[], bool]
+) -> None:
     pending = dict(enumerate(tasks))
     while pending:
-        _, running = await asyncio.wait(pending.values(), return_when=asyncio.FIRST_COMPLETED)
-        if running:
+        done, running = await asyncio.wait(
+            pending.values(), timeout=WAITING_INTERVAL_S, return_when=asyncio.FIRST_COMPLETED
+        )
+        if not done and not can_finish():
+            continue  # without a frame, the client soon asks another broker
+        if done and running:
             await asyncio.wait(running, timeout=REPLY_LINGER_S)
         replies = {index: task.result() for index, task in pending.items() if task.done()}
         for index in replies:

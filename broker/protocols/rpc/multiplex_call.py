@@ -21,6 +21,7 @@ from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.frames import decode_multiplex
+from magnetar.wire.lookup_topics import WAITING_INTERVAL_S
 from magnetar.wire.multiplex import WINDOW_BYTES, Multiplexer, Substream
 from magnetar.wire.options import MAX_METADATA_BYTES
 from serverlib.runtime.cycles import free_when_unused
@@ -97,6 +98,8 @@ class MultiplexCall:
         self._unsent = UnsentDeliveries()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._stopping = False
+        self._opening: list[Substream] = []
+        """The producers and consumers that may still wait for their first reply."""
         self._unused: asyncio.Future[None] = self._multiplexer.create_future()
 
     async def run(self, frames: AsyncIterator[bytes]) -> None:
@@ -192,6 +195,18 @@ class MultiplexCall:
         task.add_done_callback(lambda _: stream.close())
         stream.add_done_callback(lambda _: task.cancel())
         stream.add_done_callback(self._stop_if_unused)
+        if opening.method in ("Produce", "Consume"):
+            if not self._opening:
+                self._start(self._keep_client_waiting())
+            self._opening.append(stream)
+
+    async def _keep_client_waiting(self) -> None:
+        """Send empty frames while a topic loads, so that the client does not ask again."""
+        while self._opening:
+            await self._clock.sleep(WAITING_INTERVAL_S)
+            self._opening = [one for one in self._opening if not (one.ended or one.has_written)]
+            if self._opening:
+                self._multiplexer.next_frame()
 
     async def _serve(self, method: str, request: str, context: SubstreamContext) -> None:
         with request_id.using(request):

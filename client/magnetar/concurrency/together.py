@@ -15,7 +15,7 @@ LAST_CHANCE_S: Final = 1.0
 _Item = TypeVar("_Item")
 
 
-async def all_done(work: Iterable[Awaitable[None]]) -> None:
+async def all_done(work: Iterable[Awaitable[object]]) -> None:
     """Wait for all the awaitables to finish, then raise the first error, if any."""
     for result in await asyncio.gather(*work, return_exceptions=True):
         if isinstance(result, BaseException):

@@ -49,6 +49,7 @@ from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.links.service_url import ServiceUrl
+from magnetar.links.silence_timeout import SilenceTimeout
 from magnetar.links.sites import SiteProvider, Sites
 from magnetar.links.stream import (
     HELLO,
@@ -119,7 +120,7 @@ class ConnectionSettings:
     operation_timeout_s: float = 30.0
     """The timeout of a whole operation, including all attempts."""
     attempt_timeout_s: float = 5.0
-    """The timeout of one attempt at one broker."""
+    """How long one attempt waits for a broker that sends nothing."""
     tls: ClientTls = field(default_factory=ClientTls)
     keep_alive_s: float = 10.0
     """The longest time without a frame in either direction of a stream."""
@@ -245,7 +246,10 @@ class Connections:
         self._met_through_proxy = Recent(clock, lifetime_s=math.inf, capacity=MAX_REMEMBERED)
         self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
         self._lookup_calls = LookupCalls(
-            clock, call_lookup=self._call_lookup, start_lookup_topics=self._start_lookup_topics
+            clock,
+            timeout_s=self._lookup_timeout_s(),
+            call_lookup=self._call_lookup,
+            start_lookup_topics=self._start_lookup_topics,
         )
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
         self._refused_address, self._refused_until_s = "", 0.0
@@ -378,7 +382,7 @@ class Connections:
         moved_to: str,
         own_call: bool,
     ) -> Stream:
-        attempts, attempt_s = self._attempts(deadline_s), self.settings.attempt_timeout_s
+        attempts = self._attempts(deadline_s)
         multiplex = may_share = method in (PRODUCE, CONSUME) and not own_call
         while True:
             owner = via = ""
@@ -393,14 +397,14 @@ class Connections:
                     async with (
                         timeout_after(attempts.left_s),
                         self._lookups.permit(),
-                        timeout_after(attempts.limit_s(attempt_s)),
+                        self._lookup_timeout(attempts),
                     ):
                         reported = unreachable or self._refused_since(queued_s)
                         via, reply = await self._find_owner(topic, reported, must_exist)
                     found = _owner(via, reply)
                     is_loading = reply.loading
                 owner = found.address
-                async with timeout_after(attempts.limit_s(attempt_s)) as attempt:
+                async with self._attempt_timeout(attempts) as attempt:
                     cluster = self.sites.cluster_of(topic)
                     await self.reach(owner)
                     if multiplex and self._may_multiplex(found):
@@ -418,9 +422,9 @@ class Connections:
                         stream = await self._open_at(owner, method, first_frame(found.relay))
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
+                    attempt.follow(stream.frames_of_call)
                     if is_loading:  # another attempt would only wait for the same load
-                        load_s = attempts.limit_s(max(attempt_s, MAX_LOAD_WAIT_S))
-                        attempt.reschedule(asyncio.get_running_loop().time() + load_s)
+                        attempt.silence_s = max(attempt.silence_s, MAX_LOAD_WAIT_S)
                     await self._until_opened(stream, opened, attempts, attempt)
                     return stream
             except TimeoutError:
@@ -441,8 +445,20 @@ class Connections:
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
 
+    def _attempt_timeout(
+        self, attempts: Attempts, frames: Callable[[], int] = int
+    ) -> SilenceTimeout:
+        silence_s = self.settings.attempt_timeout_s
+        longest_s = max(silence_s, self.settings.operation_timeout_s, MAX_LOAD_WAIT_S)
+        return SilenceTimeout(
+            silence_s=silence_s, limit_s=attempts.limit_s(longest_s), frames=frames
+        )
+
+    def _lookup_timeout(self, attempts: Attempts) -> SilenceTimeout:
+        return self._attempt_timeout(attempts, self._lookup_calls.frames_read)
+
     async def _until_opened(
-        self, stream: Stream, opened: Opened, attempts: Attempts, attempt: asyncio.Timeout
+        self, stream: Stream, opened: Opened, attempts: Attempts, attempt: SilenceTimeout
     ) -> None:
         """Wait until the broker opens the stream. Once it asks to wait, no timeout applies."""
         waiting = False
@@ -451,7 +467,7 @@ class Connections:
                 await stream.write(b"")
             waiting = True
             attempts.deadline_s = None
-            attempt.reschedule(None)
+            attempt.disable()
 
     def _note_failed_owner(
         self, failure: MagnetarError, stream: Stream | None, *, owner: str, via: str
@@ -519,7 +535,7 @@ class Connections:
         raised too.
         """
         try:
-            async with timeout_after(self.settings.attempt_timeout_s):
+            async with self._lookup_timeout(self.attempts_for()):
                 via, reply = await self._find_owner(topic, unreachable, must_exist)
         except TimeoutError as error:
             raise self._timeout_error() from error
@@ -566,7 +582,7 @@ class Connections:
         attempts = self._attempts(deadline_s)
         while True:
             try:
-                async with timeout_after(attempts.limit_s(self.settings.attempt_timeout_s)):
+                async with self._lookup_timeout(attempts):
                     return (await self._look_up(topic, "", must_exist))[1]
             except TimeoutError:
                 failure: MagnetarError = self._timeout_error()
@@ -794,7 +810,7 @@ class Connections:
     def _start_lookup_topics(self, route: Route, frame: bytes) -> Stream:
         def begin(**more: Any) -> Any:
             method: Any = route.channel.unary_stream(LOOKUP_TOPICS)
-            return method(frame, timeout=self._lookup_timeout_s(), **more)
+            return method(frame, **more)
 
         metadata = self._metadata(route.address, LOOKUP_TOPICS, route.authorization)
         call = self._start_call(route.channel, route.address, begin, metadata)

@@ -56,11 +56,15 @@ class MultiplexedStream(Stream):
     def __init__(self, call: _Call, substream: Substream) -> None:
         super().__init__(call, call.stream.address, call.stream._channel)
         self.substream = substream
+        self._of_call = call.stream
         self._call_frames_at_opening = call.stream.frames_read
 
     @property
     def broker_was_heard(self) -> bool:
         return bool(self._call.stream.frames_read != self._call_frames_at_opening)
+
+    def frames_of_call(self) -> int:
+        return self._of_call.frames_read
 
     @property
     def broker_waited_s(self) -> float:

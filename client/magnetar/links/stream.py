@@ -161,6 +161,10 @@ class Stream:
         """Whether the stream's gRPC call has received any frame since the stream was opened."""
         return self.frames_read > 0
 
+    def frames_of_call(self) -> int:
+        """Return how many frames the stream's gRPC call has received, for any of its streams."""
+        return self.frames_read
+
     @property
     def broker_waited_s(self) -> float:
         """How long the broker's frames in this stream have waited for a link that delivers."""

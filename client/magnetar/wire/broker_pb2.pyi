@@ -400,6 +400,8 @@ Global___LookupTopicsRequest: _TypeAlias = LookupTopicsRequest  # noqa: Y015
 
 @_typing.final
 class LookupTopicsReply(_message.Message):
+    """While lookups take long, a broker that can reach its metadata sends empty replies."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final

@@ -151,6 +151,10 @@ class Substream:
         self._multiplexer.end_frame_after_part()
 
     @property
+    def has_written(self) -> bool:
+        return self._last_frame > 0
+
+    @property
     def writable(self) -> bool:
         """Whether a payload may be queued with `put`, without waiting."""
         return self._send_window > 0 and not self.ended and not self._multiplexer.is_full

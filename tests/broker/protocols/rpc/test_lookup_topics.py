@@ -93,19 +93,65 @@ async def test_a_load_that_outlasts_an_attempt_causes_no_further_lookups(server,
     assert calls == {"lookup_topics": 2}  # for the partitions, and for the owners
 
 
-async def test_a_single_lookup_that_has_timed_out_does_not_wait_for_the_load_again(
-    calls, monkeypatch
-):
-    async def time_out(_service, _frame, context):
-        await context.abort(grpc.StatusCode.DEADLINE_EXCEEDED)
+def hold_lookups(server) -> asyncio.Event:
+    may_continue = asyncio.Event()
 
-    monkeypatch.setattr(LookupService, "lookup", time_out)
-    async with world() as made, served(made) as server, Client(server.url) as client:
-        with pytest.raises(OperationTimeout):
-            await client._connections.owner_of(TOPIC)
+    async def permit(*_):
+        await may_continue.wait()
 
+    server.node.broker.permit = permit
+    return may_continue
+
+
+@pytest.mark.extended
+async def test_a_lookup_waits_for_a_slow_broker_that_responds(server, calls, monkeypatch):
+    monkeypatch.setattr("broker.protocols.rpc.lookup_service.WAITING_INTERVAL_S", 0.05)
+    asyncio.get_running_loop().call_later(5, hold_lookups(server).set)
+
+    async with Client(server.url, connection_timeout_ms=3_000) as client:
         assert (await client._connections.owner_of(TOPIC)).here
-        assert calls == {"lookup_topics": 1}
+
+    assert calls == {"lookup_topics": 1}
+
+
+async def test_a_lookup_does_not_wait_for_a_broker_that_has_lost_the_metadata(server, monkeypatch):
+    monkeypatch.setattr("broker.protocols.rpc.lookup_service.WAITING_INTERVAL_S", 0.01)
+    monkeypatch.setattr(type(server.node.broker), "has_metadata", False)
+    hold_lookups(server)
+
+    async with Client(
+        server.url, connection_timeout_ms=500, operation_timeout_seconds=600
+    ) as client:
+        with pytest.raises(OperationTimeout):
+            await asyncio.wait_for(client._connections.owner_of(TOPIC), 60)
+
+
+async def test_the_operation_timeout_ends_the_wait_for_a_broker_that_responds(server):
+    hold_lookups(server)
+
+    async with Client(server.url, operation_timeout_seconds=1) as client:
+        with pytest.raises(OperationTimeout):
+            await client.create_producer(TOPIC)
+
+
+@pytest.mark.extended
+async def test_the_opening_of_a_stream_waits_for_a_broker_that_responds(server, monkeypatch):
+    monkeypatch.setattr("broker.protocols.rpc.multiplex_call.WAITING_INTERVAL_S", 0.05)
+    broker = server.node.broker
+    await server.node.topic()
+    open_producer = broker.open_producer
+    openings = []
+
+    async def slow_open(*arguments, **options):
+        openings.append(arguments)
+        await asyncio.sleep(5)
+        return await open_producer(*arguments, **options)
+
+    broker.open_producer = slow_open
+    async with Client(server.url, connection_timeout_ms=3_000) as client:
+        await client.create_producer(TOPIC)
+
+    assert len(openings) == 1
 
 
 async def test_a_cancelled_lookup_leaves_the_call_to_the_others(server, calls):
