@@ -38,7 +38,7 @@ Background work:
 
 - ``garbage``: removes the data of deleted ledgers
 - ``compaction``: rewrites files that consist mostly of deleted data
-- ``pace``: pauses background work and reads to leave time for writes
+- ``read_turns``: limits reads to leave time for writes
 - ``repair``: finds lost or damaged entries and copies them from other bookies
 
 The process:

@@ -29,7 +29,6 @@ from bookie.index import IndexBatch
 from bookie.log import files_record, place_records
 from bookie.log_files import file_name, is_run
 from bookie.log_record import LogRecord
-from bookie.pace import MAX_TOTAL_PAUSE_S, Pace
 from bookie.record import (
     COMMIT_HEADER_BYTES,
     FILE_HEADER_BYTES,
@@ -48,8 +47,11 @@ from magnetar.errors import StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.disk import AppendFile
 from magnetar.runtime.network import Buffer
+from serverlib.background_work import Job
 from serverlib.in_turns import in_turns
 
+URGENT_AFTER_S: Final = 15.0
+"""A round that takes longer may not keep up with the writers."""
 _COMMIT_BYTES: Final = 1 << 20  # small, because the log's commits wait behind these writes
 _COMMIT_RECORDS: Final = 1_024
 _LOOKUP_BYTES: Final = 2 << 10
@@ -130,11 +132,20 @@ class Compactor:
         """For each file that was kept, the damaged entry that could not be copied."""
         self._lock = asyncio.Lock()
 
-    def _new_pace(self) -> Pace:
-        """Return a throttle that pauses compaction while clients write, unless space is low."""
+    def _begin_job(self) -> Job:
+        """Begin work that is urgent if space is low, or once it has taken `URGENT_AFTER_S`."""
         storage = self._storage
-        urgent = storage.space.is_short or self._usable_bytes() < storage.files.total_bytes() // 2
-        return Pace(storage.clock, lambda: storage.log.commits, 0 if urgent else MAX_TOTAL_PAUSE_S)
+        is_low = self.is_space_low()
+        urgent_from_s = storage.clock.monotonic_s() + URGENT_AFTER_S
+        return storage.background.begin(
+            is_urgent=lambda: (
+                is_low or storage.space.is_short or storage.clock.monotonic_s() >= urgent_from_s
+            )
+        )
+
+    def is_space_low(self) -> bool:
+        storage = self._storage
+        return storage.space.is_short or self._usable_bytes() < storage.files.total_bytes() // 2
 
     def _candidates(self) -> list[FileId]:
         """Return the files that may be rewritten, emptiest first.
@@ -199,7 +210,7 @@ class Compactor:
                 file_id in self._candidates()
                 and storage.files.live_bytes(file_id) <= self._usable_bytes()
             ):
-                await self._compact([file_id], self._new_pace())
+                await self._compact([file_id], self._begin_job())
             return file_id not in storage.files
 
     async def compact(self) -> CompactionResult:
@@ -212,14 +223,14 @@ class Compactor:
         await self._delete_unlisted()
         if self._storage.space.is_short:
             await self._roll_if_mostly_dead()
-        done, pace = CompactionResult(), self._new_pace()
+        done, job = CompactionResult(), self._begin_job()
         tried: set[FileId] = set()
         while len(tried) < self._max_victims:
             batch, short_of = self._next_batch(tried)
             if not batch:
                 return replace(done, short_of_bytes=short_of)
             tried |= {file_id for file_id in batch if self._storage.files.live_bytes(file_id)}
-            result = await self._compact(batch, pace)
+            result = await self._compact(batch, job)
             if not result.victims:
                 if not tried.issuperset(batch):
                     return done  # the log accepts no records now, so no file can be removed
@@ -305,13 +316,13 @@ class Compactor:
         disk = self._storage.disk
         return disk.free_bytes() - self._storage.limits.reserve_at(disk.total_bytes())
 
-    async def _compact(self, batch: list[FileId], pace: Pace) -> CompactionResult:
+    async def _compact(self, batch: list[FileId], job: Job) -> CompactionResult:
         storage, files = self._storage, self._storage.files
         live: list[bytes] = []
         ledgers: set[LedgerId] = set()
         victims: list[FileId] = []
         for file_id in batch:
-            found = await self._live_entries(file_id, ledgers, pace)
+            found = await self._live_entries(file_id, ledgers, job)
             if found is None:
                 continue
             victims.append(file_id)
@@ -319,7 +330,7 @@ class Compactor:
         if not victims:
             return CompactionResult()
         live.sort()
-        if live and not await self._move(live, pace):
+        if live and not await self._move(live, job):
             return CompactionResult()
         freed = sum(files[file_id].size_bytes for file_id in victims)
         if not await storage.states.carry_states(sorted(ledgers)):
@@ -333,7 +344,7 @@ class Compactor:
         return CompactionResult(tuple(victims), len(live), freed)
 
     async def _live_entries(
-        self, file_id: FileId, ledgers: set[LedgerId], pace: Pace
+        self, file_id: FileId, ledgers: set[LedgerId], job: Job
     ) -> list[bytes] | None:
         """Return the file's entries that are still needed, or None if one of them is damaged.
 
@@ -345,13 +356,13 @@ class Compactor:
         if with_state is not None and await self._index_is_faster(file_id):
             # This process wrote and indexed the whole file, so it knows the file's contents.
             ledgers.update(map(LedgerId, with_state))
-            return await self._live_by_index(file_id, pace)
+            return await self._live_by_index(file_id, job)
         async for found in storage.files.scan(file_id):
             if isinstance(found, Damage) or not found.is_intact:
                 # Only the index knows which entries are in the damaged region. It has all of them,
                 # unless the replay that built it put the bookie in limbo (R17).
                 ledgers.update([one async for one, _ in in_turns(storage.index.states())])
-                return await self._live_by_index(file_id, pace)
+                return await self._live_by_index(file_id, job)
             async for record in in_turns(found.records):
                 header = record.header
                 if header.kind in (RecordKind.ADD, RecordKind.LEDGER_STATE):
@@ -362,7 +373,7 @@ class Compactor:
                 await storage.index.prefetch(header.ledger_id, header.entry_ids)
                 if any(self._is_live(header.ledger_id, one, location) for one in header.entry_ids):
                     live.append(_pack_live(header.ledger_id, header.entry_id, location))
-            await pace.step()
+            await job.step(len(found.records))
         return live
 
     async def _index_is_faster(self, file_id: FileId) -> bool:
@@ -376,7 +387,7 @@ class Compactor:
         entries = sum([index.last_entry(one) + 1 async for one in ledgers])
         return entries * _LOOKUP_BYTES <= files[file_id].size_bytes - files.live_bytes(file_id)
 
-    async def _live_by_index(self, file_id: FileId, pace: Pace) -> list[bytes] | None:
+    async def _live_by_index(self, file_id: FileId, job: Job) -> list[bytes] | None:
         storage = self._storage
         live: list[bytes] = []
         async for ledger_id, entry_ids, location in storage.indexed_in(file_id):
@@ -385,17 +396,17 @@ class Compactor:
                 self._unmovable[file_id] = ledger_id, EntryId(entry_ids[0]), location
                 return None
             live.append(_pack_live(ledger_id, EntryId(entry_ids[0]), location))
-            await pace.step()
+            await job.step()
         return live
 
     def _is_live(self, ledger_id: LedgerId, entry_id: int, location: Location) -> bool:
         return self._storage.index.locate(ledger_id, EntryId(entry_id), 1, 0) == [location]
 
-    async def _move(self, live: list[bytes], pace: Pace) -> bool:
+    async def _move(self, live: list[bytes], job: Job) -> bool:
         storage, files = self._storage, self._storage.files
         run_id, run = await files.create(run=True)
         try:
-            moved = await self._write_run(run_id, run, live, pace)
+            moved = await self._write_run(run_id, run, live, job)
         except StorageError:
             # A run that is not listed only wastes space.
             await files.unlink(run_id)
@@ -411,13 +422,13 @@ class Compactor:
             entries += len(one.entry_ids)
             if entries >= _INDEXED_AT_ONCE or end == len(moved):
                 self._update_index(run_id, live[start:end], moved[start:end])
+                await job.step(end - start)
                 start, entries = end, 0
-                await pace.step()
         storage.index.flush()
         return storage.indexer.reopenings == reopenings  # or it may point at the victims again
 
     async def _write_run(
-        self, run_id: FileId, run: AppendFile, live: list[bytes], pace: Pace
+        self, run_id: FileId, run: AppendFile, live: list[bytes], job: Job
     ) -> list[_Moved]:
         nonce = self._random.getrandbits(64)
         await run.append_and_sync([encode_file_header(FileHeader(run_id, nonce))])
@@ -447,7 +458,7 @@ class Compactor:
                 )
             )
             await run.append_and_sync(parts)
-            await pace.step()
+            await job.step(len(batch))
             sequence += 1
             moved += [_Moved(one.offset, one.entry_ids) for one in batch]
         return moved

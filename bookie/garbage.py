@@ -22,7 +22,8 @@ from bookie.storage import BookieStorage
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MetadataError, StorageError
 from magnetar.ids import LedgerId
-from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.clock import Clock
+from serverlib.background_work import Job
 from serverlib.in_turns import in_turns
 
 TOMBSTONE_AGE_MS: Final = 24 * 3600 * 1000
@@ -95,6 +96,8 @@ class GarbageCollector:
         """The time at which each ledger on this disk was first found to have no metadata."""
         self._lock = asyncio.Lock()
         self._others_from = 0
+        self._requests = 0
+        """The number of callers of `collect`, who wait for the round in progress too."""
         self.rounds = 0
         self.last = GarbageResult()
 
@@ -103,7 +106,7 @@ class GarbageCollector:
         while True:
             await self._clock.sleep(self._interval_s)
             try:
-                await self.collect(full_scan=self.rounds % ROUNDS_PER_FULL_SCAN == 0)
+                await self._collect(full_scan=self.rounds % ROUNDS_PER_FULL_SCAN == 0)
             except StorageError as error:
                 _log.warning("garbage collection: %s", error)
             except Exception:
@@ -111,17 +114,29 @@ class GarbageCollector:
                 _log.exception("garbage collection failed")
 
     async def collect(self, *, full_scan: bool = True) -> GarbageResult:
-        """Run one round of garbage collection. If `full_scan` is true, check every ledger.
+        """Run one round of garbage collection at once. If `full_scan` is true, check every ledger.
 
         Raises StorageError if the disk or the index fails.
         """
+        self._requests += 1
+        try:
+            return await self._collect(full_scan=full_scan)
+        finally:
+            self._requests -= 1
+
+    async def _collect(self, *, full_scan: bool) -> GarbageResult:
         async with self._lock:
+            is_low = self._compactor.is_space_low()
+            job = self._storage.background.begin(
+                is_urgent=lambda: is_low or self._requests > 0 or self._storage.space.is_short
+            )
             if full_scan:
                 ledgers = await self._storage.ledger_ids()
             else:
                 await self._storage.indexer.write_waiting()
                 ledgers = await self._storage.files.usage.ledgers()
-            deleted, complete = await self._delete_absent(await self._by_list(ledgers, full_scan))
+            lists = await self._by_list(ledgers, full_scan)
+            deleted, complete = await self._delete_absent(lists, job)
             if full_scan:
                 now_ms = self._clock.wall_ms()
                 await self._storage.states.prune_tombstones(now_ms - TOMBSTONE_AGE_MS)
@@ -143,11 +158,11 @@ class GarbageCollector:
         self._others_from = start + OTHER_LISTS
         return [*newest, *(others[start:] + others[:start])[:OTHER_LISTS]]
 
-    async def _delete_absent(self, lists: list[list[LedgerId]]) -> tuple[int, bool]:
+    async def _delete_absent(self, lists: list[list[LedgerId]], job: Job) -> tuple[int, bool]:
         deleted = 0
         try:
             for ledgers in lists:
-                await yield_to_loop()  # an embedded metadata store responds without yielding
+                await job.step(len(ledgers))
                 listed = await self._listed_beside(ledgers[0])
                 for ledger_id in self._absent_since_s.keys() & listed:
                     del self._absent_since_s[ledger_id]  # the earlier read was stale
@@ -162,6 +177,7 @@ class GarbageCollector:
                         _log.info(
                             "deleted ledger %d, which does not exist in the metadata", ledger_id
                         )
+                    await job.step(len(some))
         except MetadataError as error:
             _log.info(
                 "garbage collection is postponed because the metadata store is unavailable: %s",

@@ -80,6 +80,7 @@ class BookieNode:
         *,
         on_fatal: Callable[[BaseException], None],
         admin: Callable[[BookieNode], AdminServer] | None = None,
+        cpu_s: Callable[[], float] | None = None,
     ) -> None:
         """Create the node without starting it.
 
@@ -96,6 +97,7 @@ class BookieNode:
         self._disk = disk
         self._on_fatal = on_fatal
         self._clock = clock
+        self._cpu_s = cpu_s
         self._random = random_
         self._bookies = BookieRepository(store)
         self._ledger_folders = PolledFolders(store)
@@ -131,6 +133,7 @@ class BookieNode:
             settings.limits,
             on_fatal=self._on_fatal,
             on_read_only=lambda _: self._announce_soon(),
+            cpu_s=self._cpu_s,
         )
         self.storage.states.on_node_state = self._announce_soon
         self._compactor = Compactor(
@@ -279,6 +282,7 @@ class BookieNode:
             limits=settings.server_limits,
         )
         await self.server.start(settings.listen)
+        self.storage.background.server_started()
         self._restore_detector.address = str(self.address)
         if settings.runs_repair:
             await self._start_repair()

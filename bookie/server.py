@@ -18,7 +18,7 @@ from typing import Final
 from bookie.adds import OnStatuses
 from bookie.limits import ServerLimits
 from bookie.memory import ReadAccount, ReadMemory
-from bookie.pace import ReadTurns
+from bookie.read_turns import ReadTurns
 from bookie.storage import BookieStorage
 from ledger.add_frames import (
     BAD_DIGEST_FLAG,

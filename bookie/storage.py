@@ -60,12 +60,17 @@ from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
+from serverlib.background_work import BackgroundWork
 from serverlib.in_turns import in_turns
 
 _CHECKS_PER_LISTING: Final = 5
 _LOCATE_BATCH_SIZE: Final = 256
 
 _log = logging.getLogger(__name__)
+
+
+FENCES_OF_MANY_LOADS: Final = 16
+"""A new owner fences a topic's open ledgers, so many fences show that brokers load topics."""
 
 
 class BookieStorage:
@@ -81,6 +86,7 @@ class BookieStorage:
         *,
         on_fatal: Callable[[BaseException], None] = lambda _: None,
         on_read_only: Callable[[bool], None] = lambda _: None,
+        cpu_s: Callable[[], float] | None = None,
     ) -> None:
         """Create the storage without starting it.
 
@@ -102,7 +108,13 @@ class BookieStorage:
             index, self.files, self._table, self._limits, clock, self.space.index_fails
         )
         self._space_watch: asyncio.Task[None] | None = None
-        self.counters = StorageCounters()
+        self.counters = counters = StorageCounters()
+        self.background = BackgroundWork(
+            clock,
+            cpu_s=cpu_s,
+            requests=lambda: counters.adds,
+            loads=lambda: counters.fences // FENCES_OF_MANY_LOADS,
+        )
         self.pending = PendingRecords(
             self._table, self.indexer, self.space, self.counters, on_fatal
         )

@@ -98,7 +98,9 @@ class BrokerNode:
         tls: Tls | None = None,
         object_store: ObjectStore | None = None,
         backup_store: ObjectStore | None = None,
+        cpu_s: Callable[[], float] | None = None,
     ) -> None:
+        self._cpu_s = cpu_s
         self._object_store = object_store
         self._backup_store = backup_store or object_store
         self.settings = settings
@@ -261,6 +263,7 @@ class BrokerNode:
             random=self._random,
             probe=self._probe,
             address=self.address,
+            cpu_s=self._cpu_s,
             more_addresses=self._more_addresses(),
             access=self._access,
             forwarder=self._forwarder,

@@ -45,6 +45,7 @@ The logs of a topic:
 - ``topic_record``: updates the topic's metadata, for as long as this broker owns the topic
 - ``append``: an entry that waits to be stored
 - ``chain``: rolls over from one ledger to the next
+- ``next_ledger``: creates a busy chain's next ledger early
 - ``managed_log``: stores the messages, like Pulsar's managed ledger
 - ``state_log``: stores the topic's state, such as consumers' acknowledgements
 - ``state_snapshot``, ``state_tail``: a snapshot in that log, and the search for the last one

@@ -17,7 +17,7 @@ Entries wait until `ledger.outbox` sends its next request to their bookies, unle
 group. They are then sent as one group (R22). In a striped ledger, a group ends with its stripe.
 
 A rollover needs the metadata store. While the store is unavailable, the open ledger therefore grows
-past its limits (M8).
+past its limits (M8). A busy chain creates its next ledger early, so that appends wait less.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from ledger.driver import LedgerStore, LedgerWriterHandle
 from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES
 from ledger.fresh_id import ReservedId
 from ledger.invariant import invariant
+from ledger.next_ledger import LedgerPlan, NextLedger
 from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.stripe_sizer import StripeSizer
@@ -63,6 +64,10 @@ CLOSE_TIMEOUT_S: Final = 5.0
 """How long `close` waits for pending entries before it closes the ledger without them."""
 BUSY_ADDS: Final = 8
 """After the cluster has gained bookies, a ledger that takes this many more adds is rolled over."""
+BUSY_ENTRIES: Final = 8
+CREATED_EARLY_S: Final = 2.0
+"""A ledger with `BUSY_ENTRIES` gets a successor this long before it is expected to be full."""
+MIN_RATE_WINDOW_S: Final = 0.1
 
 
 class ChainState(Enum):
@@ -183,6 +188,9 @@ class LedgerChain:
         self._snapshot: _Snapshot | None = None
         self._ledger_id = BEFORE_FIRST.ledger_id
         self._opened_s = 0.0
+        self._next: NextLedger | None = None
+        self._was_full_soon = False
+        """Whether the last ledger became full so soon that the next needs its successor at once."""
         self._placed_among = 0
         """The number of writable bookies when the open ledger was created."""
         self._adds_since_growth: int | None = None
@@ -297,11 +305,21 @@ class LedgerChain:
         self._sent_entries += len(group)
         self._sent_bytes += sum(map(len, group))
         rollover = self.rollover
+        open_s = self._ledgers.clock.monotonic_s() - self._opened_s
         is_full = (
             self._sent_entries >= rollover.entries
             or self._sent_bytes >= rollover.size_bytes
-            or self._ledgers.clock.monotonic_s() - self._opened_s >= rollover.age_s
+            or open_s >= rollover.age_s
         )
+        if self._sent_entries >= BUSY_ENTRIES:
+            self._was_full_soon = is_full and open_s < CREATED_EARLY_S
+            growth = 1 + CREATED_EARLY_S / (MIN_RATE_WINDOW_S + open_s)
+            if not is_full and (
+                self._sent_entries * growth >= rollover.entries
+                or self._sent_bytes * growth >= rollover.size_bytes
+                or open_s + CREATED_EARLY_S >= rollover.age_s
+            ):
+                self._create_next()
         if writer.is_striped and self._needs_other_stripes(writer, group):
             is_full = True
         if self._adds_since_growth is not None:
@@ -373,6 +391,20 @@ class LedgerChain:
     def _must_end(self) -> bool:
         return self._roll_wanted or self._stuck or self._close_wanted or self._snapshot is not None
 
+    def _plan(self) -> LedgerPlan:
+        return LedgerPlan(
+            quorums=self._quorums(),
+            properties=self._properties,
+            stripe_entries=self.stripes.stripe_entries,
+            writable_bookies=self._ledgers.writable_bookies,
+        )
+
+    def _create_next(self) -> None:
+        is_missing = self._next is None or self._next.has_ended
+        is_needed = is_missing and self.error is None and not self._close_wanted
+        if is_needed and self._ledgers.metadata_available:
+            self._next = NextLedger(self._ledgers, self._plan())
+
     def open_ahead(self) -> None:
         """Try once to open a ledger in advance, because appends are expected soon."""
         self._open_wanted = True
@@ -419,7 +451,11 @@ class LedgerChain:
         self._close_wanted = True
         self._close_deadline_s = asyncio.get_running_loop().time() + CLOSE_TIMEOUT_S
         self._wake.set()
+        if self._next is not None:
+            self._next.discard()
         await self._finish()
+        if self._next is not None:
+            await self._next.wait_until_ended()
 
     async def _finish(self) -> None:
         """Wait until the chain's background task has no work left."""
@@ -446,6 +482,8 @@ class LedgerChain:
         self._move(ChainState.FENCED)
         self.error = error
         self._cancel_bookies()
+        if self._next is not None:
+            self._next.discard()
         if self.writer is not None:
             self.writer.abandon(str(error))
         self._fail_all(error)
@@ -582,6 +620,9 @@ class LedgerChain:
             if self.state is ChainState.OPENING:
                 self._move(ChainState.IDLE)
             return
+        if self._was_full_soon:
+            self._was_full_soon = False
+            self._create_next()
         await self._adopt(writer, self._recorder.record_chain(self._ended, writer.ledger_id))
         if self.error is not None:
             writer.abandon(str(self.error))
@@ -655,6 +696,12 @@ class LedgerChain:
         Return None if the ledger is no longer needed.
         """
         limits = self._ledgers.limits
+        if self._next is not None:
+            plan = self._plan()
+            if (created := await self._next.take(plan)) is not None:
+                self._next = None
+                self._placed_among = plan.writable_bookies
+                return self._ledgers.writer_of(created)
         while self.error is None and not self._close_timed_out:
             self._wake.clear()
             reserved, self.reserved_id = self.reserved_id, None

@@ -11,11 +11,11 @@ import random
 from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
 from copy import copy
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
 from ledger.distribution import QuorumCoverage
-from ledger.fresh_id import FreshIds, ReservedId
+from ledger.fresh_id import RESERVED_S, FreshIds, ReservedId
 from ledger.health import BookieHealth
 from ledger.ledger_record import LedgerRecords
 from ledger.limits import LedgerLimits
@@ -138,6 +138,14 @@ class ReadHandle:
         return EntryUnknown(f"entry {entry_id} of ledger {self.ledger_id} is not confirmed")
 
 
+class CreatedLedger(NamedTuple):
+    """A new ledger that has no writer yet. `connection` is that of `FreshIds` at its creation."""
+
+    metadata: LedgerMetadata
+    version: int
+    connection: int
+
+
 BeforeRetry = Callable[[], Awaitable[None]]
 
 
@@ -203,8 +211,22 @@ class LedgerStore:
         Raises NotEnoughBookies if the writable bookies cannot form an ack quorum. Also raises
         ConnectionLoss and SessionExpired.
         """
+        return self.writer_of(
+            await self.create_record(quorums, properties, reserved, stripe_entries)
+        )
+
+    async def create_record(
+        self,
+        quorums: Quorums,
+        properties: tuple[tuple[str, str], ...] = (),
+        reserved: ReservedId | None = None,
+        stripe_entries: int = 1,
+    ) -> CreatedLedger:
+        """Like `create`, but leave it to `writer_of` to start the writer."""
+        connection = self.fresh_ids.connection
         ledger_id = None
-        if reserved is not None and reserved.connection == self.fresh_ids.connection:
+        is_current = reserved is not None and reserved.connection == connection
+        if reserved is not None and is_current and self.clock.monotonic_s() < reserved.expires_s:
             ledger_id = reserved.ledger_id
         metadata = await self._planned(quorums, properties, ledger_id)
         if metadata.is_striped and self.level >= LONG_STRIPES:
@@ -217,7 +239,26 @@ class LedgerStore:
                 f"the metadata of ledger {metadata.ledger_id} changed while it was being created;"
                 " create another ledger"
             ) from error
-        core = LedgerWriter(metadata, version, self._placement, self.limits.slow_bookie_bytes)
+        return CreatedLedger(metadata, version, connection)
+
+    def is_usable(self, created: CreatedLedger) -> bool:
+        """Return whether a ledger is as good as one that is created now."""
+        usable = {one.bookie_id for one in self._health.usable(state=created.metadata.is_state)}
+        is_current = created.connection == self.fresh_ids.connection
+        return is_current and created.metadata.bookies <= usable
+
+    async def delete_unused(self, created: CreatedLedger) -> None:
+        """Delete a ledger that never had a writer. Raises LedgerNotFound or MetadataError."""
+        found, _ = await self._records.repository.get(created.metadata.ledger_id)
+        # Restored metadata may have given its id to another ledger.
+        if found.created_ms == created.metadata.created_ms:
+            await self.delete(found.ledger_id)
+
+    def writer_of(self, created: CreatedLedger) -> LedgerWriterHandle:
+        """Start the one writer of a new ledger (R2)."""
+        core = LedgerWriter(
+            created.metadata, created.version, self._placement, self.limits.slow_bookie_bytes
+        )
         return LedgerWriterHandle(
             core=core,
             client=self._client,
@@ -259,7 +300,7 @@ class LedgerStore:
         """
         connection = self.fresh_ids.connection
         planned = await self._planned(quorums, (), takes_turn=False)
-        return ReservedId(planned.ledger_id, connection)
+        return ReservedId(planned.ledger_id, connection, self.clock.monotonic_s() + RESERVED_S)
 
     async def _planned(
         self,

@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
 from ledger.wire import NEGATIVES, ReadLacRequest, Status
-from magnetar.errors import ConnectionLoss, NotEnoughBookies
+from magnetar.errors import ConnectionLoss, MetadataError, NotEnoughBookies
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerRepository
@@ -25,6 +26,8 @@ from metadata.restorations import FIRST_CLOCK_ID, IDS_PER_MS, Restorations, Rest
 from metadata.store import SessionState
 
 _MAX_ATTEMPTS: Final = 10
+RESERVED_S: Final = 30.0
+"""A restore keeps the ledgers whose ids are newer than its backup (R19), so ids must not be old."""
 
 
 class ReservedId(NamedTuple):
@@ -36,6 +39,7 @@ class ReservedId(NamedTuple):
 
     ledger_id: LedgerId
     connection: int
+    expires_s: float
 
 
 class FreshIds:
@@ -70,12 +74,17 @@ class FreshIds:
 
     @property
     def restored_below(self) -> LedgerId:
-        """The first id after the latest restore, as of the last allocation."""
+        """The first id after the latest restore, as of the last allocation or `refresh`."""
         return self._known.end
 
     async def restorations(self) -> RestorationsRecord:
         """Return the restores as they were last read since the store was connected."""
         return self._known if self._known_in == self.connection else await self._read()
+
+    async def refresh(self) -> None:
+        """Read the restores again, if the store responds."""
+        with suppress(MetadataError):
+            await self._read()
 
     async def _read(self) -> RestorationsRecord:
         connection = self.connection

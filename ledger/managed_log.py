@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ClassVar, Final
@@ -159,31 +159,40 @@ class ManagedLog(LogPositions):
         may_take: MayTake = allow_any_owner,
         warm: WarmStart | None = None,
         offloading: Offloading | None = None,
+        expects_appends: bool = False,
     ) -> ManagedLog:
         """Take ownership of an existing topic, given by its full name, and open its log.
 
         If another owner is detected later, the log stops serving and calls `on_fenced` once.
+        With `expects_appends`, the id of the next ledger is allocated meanwhile.
 
         Raises LedgerFenced if the `may_take` callback forbids the takeover, or if another broker
         takes the topic first. Raises RecoveryAborted if too few bookies respond. Also raises
         NotFound, ConnectionLoss and SessionExpired.
         """
         warm = warm or WarmStart()
-        owned = await OwnedTopic.claim(
-            topics=topics,
-            topic=topic,
-            broker_id=broker_id,
-            incarnation=incarnation,
-            clock=clock,
-            limits=ledgers.limits,
-            may_take=may_take,
-            grant=warm.grant,
-        )
-        recovered, state_records, schedule_readers = await asyncio.gather(
-            _recover(owned, ledgers),
-            StateLog.recover(owned.record.state_ledgers, ledgers, warm.state, owned.check_owner),
-            ScheduleLog.recover(owned.record.schedule_ledgers, ledgers, owned.check_owner),
-        )
+        reserves = expects_appends and warm.ledger_id is None
+        async with warm.reserving_id(ledgers, policy.quorums) if reserves else nullcontext():
+            owned = await OwnedTopic.claim(
+                topics=topics,
+                topic=topic,
+                broker_id=broker_id,
+                incarnation=incarnation,
+                clock=clock,
+                limits=ledgers.limits,
+                may_take=may_take,
+                grant=warm.grant,
+            )
+            readers, state_records, schedule_readers = await asyncio.gather(
+                _recover(owned, ledgers),
+                StateLog.recover(
+                    owned.record.state_ledgers, ledgers, warm.state, owned.check_owner
+                ),
+                ScheduleLog.recover(owned.record.schedule_ledgers, ledgers, owned.check_owner),
+            )
+        recovered = {
+            one.ledger_id: (one.last_entry + 1, one.metadata.length_bytes) for one in readers
+        }
         for ledger_id, (entries, _) in [*recovered.items()]:
             if (moved := await longer_object(ledgers, offloading, ledger_id, entries)) is not None:
                 await owned.update(partial(with_moved, moved))
@@ -203,6 +212,13 @@ class ManagedLog(LogPositions):
             offloading=offloading,
         )
         log._recovered = tuple(recovered)
+        log._readers.update(
+            {
+                one.ledger_id: one
+                for one in readers
+                if one.ledger_id in recovered and one.last_entry >= 0
+            }
+        )
         # The old owner may have rolled since the id was reserved.
         if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
             log._chain.reserved_id = warm.ledger_id
@@ -527,12 +543,21 @@ class ManagedLog(LogPositions):
         During a hand-off to another broker, closing the last ledger causes no write here. Instead,
         `close` records the closed ledger and the new owner in a single write.
         """
-        known, latest = self._restored_below, self._ledgers.fresh_ids.restored_below
-        if opened is not None and known is not None and known < latest:
-            raise LedgerFenced(f"a restore was noticed after {self.record.name} was loaded")
         self._unrecorded += ended
-        if opened is not None or not self._handing_over:
-            await self._record_ends(opened, self.owner)
+        if opened is not None:
+            self._refuse_after_restore()
+            # The ledger's id may be some seconds old, and so may the list of restores (M19).
+            await all_done(
+                [self._record_ends(opened, self.owner), self._ledgers.fresh_ids.refresh()]
+            )
+            self._refuse_after_restore()
+        elif not self._handing_over:
+            await self._record_ends(None, self.owner)
+
+    def _refuse_after_restore(self) -> None:
+        known = self._restored_below
+        if known is not None and known < self._ledgers.fresh_ids.restored_below:
+            raise LedgerFenced(f"a restore was noticed after {self.record.name} was loaded")
 
     async def _record_ends(
         self, opened: LedgerId | None, owner: Owner, handed: HandedOver | None = None
@@ -662,18 +687,17 @@ class ManagedLog(LogPositions):
         return await reader.read(first, max_entries, max_bytes)
 
 
-async def _recover(owned: OwnedTopic, ledgers: LedgerStore) -> dict[LedgerId, tuple[int, int]]:
+async def _recover(owned: OwnedTopic, ledgers: LedgerStore) -> list[ReadHandle]:
     """Recover the ledgers that the topic record still lists as open.
 
-    Return the entry count and size of each ledger. Normally only one ledger is listed as open.
-    There can be more if an owner closed a ledger but failed before updating the record.
+    Normally there is only one. There can be more if an owner closed a ledger but failed before
+    updating the record.
     """
-    sizes: dict[LedgerId, tuple[int, int]] = {}
-    for info in owned.record.ledgers:
-        if info.entries == UNKNOWN_ENTRIES:
-            reader = await ledgers.recover(info.ledger_id, owned.check_owner)
-            sizes[info.ledger_id] = (reader.last_entry + 1, reader.metadata.length_bytes)
-    return sizes
+    return [
+        await ledgers.recover(info.ledger_id, owned.check_owner)
+        for info in owned.record.ledgers
+        if info.entries == UNKNOWN_ENTRIES
+    ]
 
 
 def _with_ended(

@@ -1,11 +1,15 @@
-"""Prepares a broker to take over a topic from its running owner, so producers wait less (M16).
+"""Prepares a broker to take over a topic, so that producers wait less (M1, M16).
 
 The preparation fences nothing and creates no ledger, so it can be discarded at any time.
 """
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from typing import Final
 
 from ledger.driver import LedgerStore
 from ledger.fresh_id import ReservedId
@@ -13,7 +17,11 @@ from ledger.log_positions import UNKNOWN_ENTRIES
 from ledger.quorum import Quorums
 from ledger.state_log import ReadAhead, StateLog
 from ledger.topic_record import Grant
+from magnetar.errors import MagnetarError
 from metadata.topics import TopicRecord
+
+MAX_RESERVING_S: Final = 0.5
+"""How long an opened log waits for its id, whose check may wait for a dead bookie."""
 
 
 @dataclass(slots=True)
@@ -38,3 +46,18 @@ class WarmStart:
         self.being_written = bool(record.ledgers) and record.ledgers[-1].entries == UNKNOWN_ENTRIES
         self.ledger_id = await ledgers.reserve_id(quorums)
         await StateLog.read_ahead(record.state_ledgers, ledgers, self.state)
+
+    @asynccontextmanager
+    async def reserving_id(self, ledgers: LedgerStore, quorums: Quorums) -> AsyncIterator[None]:
+        """Try to reserve a ledger id while the block opens the log."""
+
+        async def reserve() -> None:
+            with suppress(MagnetarError):  # the first append allocates one, and reports the error
+                self.ledger_id = await ledgers.reserve_id(quorums)
+
+        reserving = asyncio.create_task(reserve(), name="ledger id")
+        try:
+            yield
+            await asyncio.wait([reserving], timeout=MAX_RESERVING_S)
+        finally:
+            reserving.cancel()

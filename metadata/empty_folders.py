@@ -16,12 +16,12 @@ from typing import Final
 
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MetadataError, NotEmpty, NotFound
-from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.batching import BATCH_SIZE, in_batches
 from metadata.bucket_guards import delete_empty_buckets
 from metadata.levels import OUTER_GUARDS
 from metadata.store import MetadataStore, child_names
+from serverlib.background_work import BackgroundWork
 
 PAUSE_S: Final = 1.5
 """The time between two rounds, in which writers of topics can repeat their writes."""
@@ -48,7 +48,7 @@ class EmptyFolders:
             self._waiting[name] = None
             self._has_work.set()
 
-    async def run(self, clock: Clock) -> None:
+    async def run(self, background: BackgroundWork) -> None:
         """Delete the scheduled folders until cancelled."""
         pause_s = PAUSE_S
         while True:
@@ -58,6 +58,7 @@ class EmptyFolders:
             names = [*islice(self._waiting, NAMES_PER_ROUND)]
             for name in names:
                 del self._waiting[name]
+            job = background.begin()
             try:
                 await self.delete(names)
                 pause_s = PAUSE_S
@@ -65,7 +66,8 @@ class EmptyFolders:
                 _log.info("empty folders of the metadata will be deleted later: %s", error)
                 self._waiting |= dict.fromkeys(names)
                 pause_s = min(2 * pause_s, MAX_PAUSE_S)
-            await clock.sleep(pause_s)
+            await job.step(len(names) * len(paths.NAMESPACE_ROOTS))
+            await background.clock.sleep(pause_s)
 
     async def delete(self, names: list[str]) -> None:
         """Delete the folders of these tenants and namespaces now. Raises MetadataError."""

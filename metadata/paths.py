@@ -348,6 +348,11 @@ def restoring_ledger(ledger_id: LedgerId) -> str:
     return f"{TOPIC_RESTORE}/{ledger_id}"
 
 
+def is_usually_absent(path: str) -> bool:
+    """Return whether a node that clients wait for exists only in few clusters or for few topics."""
+    return path in (RESTORATIONS, RUNNING_BACKUP) or path.startswith("/policies/")
+
+
 def is_leaf(path: str) -> bool:
     """Return whether the path is a topic, its policies or a ledger, which have no children."""
     return any(path.startswith(top) and path.count("/") == depth for top, depth in _LEAVES)

@@ -11,6 +11,7 @@ import logging
 import random
 import secrets
 import socket
+import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
@@ -159,6 +160,7 @@ async def _running_broker(
         tls=tls,
         object_store=settings.stores.objects,
         backup_store=settings.stores.backups,
+        cpu_s=time.process_time,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)

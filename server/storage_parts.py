@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
@@ -150,6 +151,7 @@ async def _running_bookie(
             random_=random.SystemRandom(),
             on_fatal=end_process,
             admin=lambda node: BookieHttp(node, guard),
+            cpu_s=time.process_time,
         )
         peers = PeerDirectory(store, clock)
         node.cluster_name = lambda: peers.own_name

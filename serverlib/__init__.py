@@ -9,6 +9,8 @@ Modules, in reading order:
 - `metric_table`: the names and help texts of metrics
 - `loop_turns`: measures the longest turn of the event loop
 - `in_turns`: splits a long loop into short turns of the event loop
+- `throttle`: limits a rate
+- `background_work`: schedules audits and scans, so that clients come first
 - `next_turn`: runs many callbacks in the next turn, for the cost of one
 - `json_values`: counts the values of a JSON text before it is parsed
 - `histogram`: a histogram that is fast enough to update for every message

@@ -28,6 +28,7 @@ Modules, in reading order:
 - `secret_cipher`: encrypts the secrets of their access keys
 - `imported_hashes`: checks the password hashes of other systems
 - `exported_hashes`: a user's passwords as one text, for another cluster
+- `topic_policy_watches`: reads and watches the policies of single topics
 - `record_cache`: a cache of metadata records, invalidated by watches
 - `clusters`: names this cluster, and registers peer clusters for geo-replication
 - `shared_settings`: synchronizes policies and permissions with peer clusters

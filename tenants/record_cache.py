@@ -85,6 +85,11 @@ class RecordCache(Generic[Value]):
             entry.changes += 1
             entry.value = None
 
+    def drop(self, name: str) -> None:
+        """Evict a record that nobody has used, without reporting a change."""
+        if name in self._cache:
+            self._drop(name)
+
     def expire(self, name: str) -> None:
         """Evict a record soon, unless it is read before. The eviction is reported as a change."""
         if name in self._cache:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
+from magnetar.concurrency.together import all_done
 from magnetar.errors import MetadataError, NotFound
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -29,6 +30,7 @@ from tenants.policies import (
     in_force,
 )
 from tenants.record_cache import RecordCache, Watch
+from tenants.topic_policy_watches import TopicPolicyWatches
 
 MAX_CACHED_LEVELS: Final = 200_000
 """The maximum number of cached policy records of the cluster, namespaces and topics.
@@ -66,6 +68,7 @@ class PolicyResolver:
         self._unswept: list[str] = []
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
+        self._of_topics = TopicPolicyWatches(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
         self.format_level: Callable[[], int] = lambda: LEVEL
         """Returns the format version of all brokers. `on_change` does not report its changes."""
@@ -81,6 +84,12 @@ class PolicyResolver:
         Raises NamespaceNotFound, PolicyError for an invalid stored value, or a metadata store
         error.
         """
+        if (
+            topic.persistent
+            and has_own
+            and _namespace_key(topic.tenant, topic.namespace) not in self._cache
+        ):
+            await self._read_all_levels(topic)
         inherited = await self.stored_for_namespace(topic.tenant, topic.namespace)
         # A topic that is not persistent has no record.
         own = await self._topic_level(topic.base.full) if topic.persistent and has_own else {}
@@ -90,6 +99,20 @@ class PolicyResolver:
             return self._overlay(frozenset(own), **(inherited | own))
         except PolicyError as error:
             raise _of_level(error, f"topic {topic.full}") from None
+
+    async def _read_all_levels(self, topic: TopicName) -> None:
+        """Fill the cache with reads that are sent together."""
+        try:
+            await all_done(
+                [
+                    self._cluster_level(),
+                    self._namespace_level(topic.tenant, topic.namespace),
+                    self._topic_level(topic.base.full),
+                ]
+            )
+        except NamespaceNotFound:
+            self._cache.drop(_TOPIC + topic.base.full)
+            raise
 
     async def max_topics(self, tenant: str, namespace: str) -> int:
         """Return the namespace's effective `max_topics_per_namespace`. Raises the same errors as
@@ -189,18 +212,11 @@ class PolicyResolver:
         def watch(callback: Callable[[], None]) -> Cancel:
             return self._namespaces.watch(tenant, name, callback)
 
-        return await self._level(Level.NAMESPACE, f"namespace {tenant}/{name}", read, watch)
+        return await self._level(Level.NAMESPACE, _namespace_key(tenant, name), read, watch)
 
     async def _topic_level(self, name: str) -> dict[str, PolicyValue]:
-        async def read() -> Mapping[str, Any]:
-            try:
-                return (await self._policies.get_topic(name))[0].policies
-            except NotFound:
-                return {}
-
-        def watch(callback: Callable[[], None]) -> Cancel:
-            return self._policies.watch_topic(name, callback)
-
+        read = partial(self._of_topics.read, name)
+        watch = partial(self._of_topics.watch, name)
         return await self._level(Level.TOPIC, _TOPIC + name, read, watch)
 
     async def _level(
@@ -213,6 +229,10 @@ class PolicyResolver:
                 raise _of_level(error, shown) from None
 
         return in_force(await self._cache.get(shown, checked, watch), self.format_level)
+
+
+def _namespace_key(tenant: str, name: str) -> str:
+    return f"namespace {tenant}/{name}"
 
 
 def _of_level(error: PolicyError, shown: str) -> PolicyError:

@@ -24,6 +24,11 @@ LIMIT_S: Final = 3_600
 REPORT_LIMIT_S: Final = 120
 
 
+def cpu_s_of(pid: int) -> float:
+    """Return a process's CPU time, from Linux's clock for it."""
+    return time.clock_gettime(~pid << 3 | 2)
+
+
 @dataclass(frozen=True, slots=True)
 class Servers:
     zookeeper: ZooKeeperServer
@@ -47,10 +52,10 @@ class Servers:
             return int(link.makefile().read().partition("Received: ")[2].split()[0])
 
     def cpu_s(self) -> float:
-        """Return the CPU time of all running servers, from Linux's clock for each process."""
+        """Return the CPU time of all running servers."""
         children = self.cluster.children.values()
         pids = [self.zookeeper.pid, *(child.pid for child in children if child.alive)]
-        return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
+        return sum(map(cpu_s_of, pids))
 
     async def tool(self, *arguments: str) -> None:
         """Run a command of the operator. Raises RuntimeError if it fails."""

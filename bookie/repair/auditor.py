@@ -29,7 +29,7 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
 from metadata.levels import REPAIR
 from metadata.polled_nodes import PolledFolders
 from metadata.restorations import Restorations
-from serverlib.in_turns import in_turns
+from serverlib.background_work import BackgroundWork, Job
 
 REREAD_PER_AUDIT: Final = 256
 """The number of known records that an audit reads in turn, in case another process changed them."""
@@ -79,17 +79,19 @@ class Auditor:
         bookie_id: BookieId,
         parts: RepairParts,
         status: RepairStatus,
+        background: BackgroundWork,
         folders: PolledFolders | None = None,
     ) -> None:
         self._bookie_id = bookie_id
         self._parts = parts
         self._records = LedgerRepository(parts.store, folders)
         self._status = status
-        self._worklist = Worklist("repair", self._visit, parts.clock, parts.limits)
+        self._background = background
+        self._worklist = Worklist("repair", self._visit, background, parts.limits)
         self._moves = Worklist(
             "moving to other racks",
             self._move,
-            parts.clock,
+            background,
             parts.limits,
             batch_size=_MOVES_AT_ONCE,
         )
@@ -119,17 +121,20 @@ class Auditor:
             self._due_s = now_s + self._parts.limits.audit_interval_s
         elif not self._worklist.remaining:
             return
-        await self._worklist.work(self._is_outdated, is_routine=not self._replaced)
+        await self._worklist.work(self._is_outdated, is_urgent=self._may_lack_copies)
         if not self._is_outdated():
             self._status.under_replicated_ledgers = self._count_under_replicated()
             await self._plan_moves()
+
+    def _may_lack_copies(self, ledger_id: LedgerId) -> bool:
+        return bool(self._replaced) or self._findings.get(ledger_id, _NOT_AUDITED).is_short
 
     async def _plan_moves(self) -> None:
         roster = self._parts.roster.now()
         is_misplaced = cache(partial(Layout.is_misplaced, roster=roster))
         misplaced = {
             ledger_id: None
-            async for ledger_id, finding in in_turns(self._findings.items())
+            async for ledger_id, finding in self._background.begin().each(self._findings.items())
             if is_misplaced(finding.layout)
         }
         if misplaced.keys() != set(self._moves.remaining):  # otherwise the backoff continues
@@ -154,23 +159,25 @@ class Auditor:
     async def _plan(self) -> None:
         """Fill the worklist with the ledgers that may need work."""
         roster = self._roster()
-        share = await self._share(roster)
+        known = await self._parts.bookies.known()
+        replaced = frozenset(filter(roster.needs_replacement, known))
+        job = self._background.begin(is_urgent=lambda: bool(replaced))
+        share = await self._share(roster, job)
         self._is_restoring = await unfinished_restore(self._parts.store) is not None
         restored_below = (await Restorations(self._parts.store).read()).end
         if restored_below != self._restored_below:
             self._findings.clear()
             self._restored_below = restored_below
-        replaced = frozenset(filter(roster.needs_replacement, await self._parts.bookies.known()))
         # Another process may have moved copies to that bookie since their records were read.
         has_lost_a_bookie = not replaced <= self._replaced
         has_changed = roster != self._audited
-        async for ledger_id in in_turns([*self._findings]):
+        async for ledger_id in job.each([*self._findings]):
             if ledger_id not in share:
                 del self._findings[ledger_id]
         due = {*self._worklist.remaining, *islice(self._findings, REREAD_PER_AUDIT)}
         urgent: list[LedgerId] = []
         others: list[LedgerId] = []
-        async for ledger_id in in_turns(reversed(share)):  # new ledgers lack copies most often
+        async for ledger_id in job.each(reversed(share)):  # new ledgers lack copies most often
             finding = self._findings.get(ledger_id, _NOT_AUDITED)
             if not finding.is_closed or (has_changed and finding.has_work_left(roster)):
                 urgent.append(ledger_id)
@@ -180,12 +187,13 @@ class Auditor:
         self._audited = roster
         self._replaced = replaced
 
-    async def _share(self, roster: Roster) -> dict[LedgerId, None]:
+    async def _share(self, roster: Roster, job: Job) -> dict[LedgerId, None]:
         prunes = auditor_of(LedgerId(0), roster) == self._bookie_id  # one bookie is enough
         ledger_ids = [ledger_id async for ledger_id in self._records.list(prune=prunes)]
+        await job.step(len(ledger_ids))
         return {
             ledger_id: None
-            async for ledger_id in in_turns(ledger_ids)
+            async for ledger_id in job.each(ledger_ids)
             if auditor_of(ledger_id, roster) == self._bookie_id
         }
 

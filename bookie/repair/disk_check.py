@@ -19,11 +19,9 @@ from bookie.scan import Damage
 from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
 from ledger.repair.plan import Copy
-from ledger.repair.throttle import Throttle
 from magnetar.errors import InvalidFrame, LedgerError
 from magnetar.ids import BookieId
-from magnetar.runtime.clock import yield_to_loop
-from serverlib.in_turns import in_turns
+from serverlib.throttle import Throttle
 
 _log = logging.getLogger(__name__)
 
@@ -56,7 +54,7 @@ class DiskCheck:
 
     async def index(self, throttle: Throttle) -> None:
         """Verify the whole index. A damaged index is flagged, so that the node rebuilds it."""
-        async for size_bytes in in_turns(self._storage.index.verify()):
+        async for size_bytes in self._storage.background.begin().each(self._storage.index.verify()):
             await throttle.spend(size_bytes)
 
     async def log_file(self, file_id: FileId, throttle: Throttle) -> None:
@@ -74,11 +72,12 @@ class DiskCheck:
         files = self._storage.files
         if file_id not in files:
             return False
+        job = self._storage.background.begin()
         async for found in files.scan(file_id):
             if isinstance(found, Damage) or not found.is_intact:
                 return True
             await throttle.spend(found.header.end - found.header.offset)
-            await yield_to_loop()
+            await job.step(len(found.records))
         return False
 
     async def _replace_damaged_entries(self, file_id: FileId) -> None:

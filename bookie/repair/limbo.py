@@ -20,6 +20,7 @@ from magnetar.ids import BookieId, LedgerId
 from metadata.events import Kind
 from metadata.ledgers import LedgerState
 from metadata.restorations import Restorations
+from serverlib.background_work import BackgroundWork
 
 _log = logging.getLogger(__name__)
 
@@ -27,7 +28,13 @@ _log = logging.getLogger(__name__)
 class LimboRepair:
     """Restores the entries of a bookie that has lost data, by copying them from other bookies."""
 
-    def __init__(self, bookie_id: BookieId, states: StoredStates, parts: RepairParts) -> None:
+    def __init__(
+        self,
+        bookie_id: BookieId,
+        states: StoredStates,
+        parts: RepairParts,
+        background: BackgroundWork,
+    ) -> None:
         self._bookie_id = bookie_id
         self._states = states
         self._records = parts.records
@@ -35,7 +42,7 @@ class LimboRepair:
         self._copier = parts.copier
         self._parts = parts
         self._restorations = Restorations(parts.store)
-        self._worklist = Worklist("refilling this disk", self._refill, parts.clock, parts.limits)
+        self._worklist = Worklist("refilling this disk", self._refill, background, parts.limits)
         self._epoch = 0
         self._given_up = 0
         self._restored_below = LedgerId(0)
@@ -48,7 +55,7 @@ class LimboRepair:
         """
         state = self._states.node_state
         if not state.in_limbo:
-            await self._worklist.work()  # an operator who ends the limbo early still wants copies
+            await self._work()  # an operator who ends the limbo early still wants copies
             return
         restored_below = (await self._restorations.read()).end
         if (state.limbo_epoch, restored_below) != (self._epoch, self._restored_below):
@@ -62,7 +69,7 @@ class LimboRepair:
             )
             self._epoch, self._restored_below = state.limbo_epoch, restored_below
             self._given_up = 0
-        await self._worklist.work()
+        await self._work()
         if self._worklist.remaining:
             return
         await require_all_claimed(self._parts)
@@ -74,6 +81,9 @@ class LimboRepair:
                 )
             _log.warning("%s; its limbo has ended", loss or "this bookie has all its entries again")
             self._parts.events.record(Kind.REFILL, self._bookie_id, reason=loss)
+
+    async def _work(self) -> None:
+        await self._worklist.work(is_urgent=lambda _ledger_id: True)
 
     async def _refill(self, ledger_id: LedgerId) -> None:
         if self._states.is_loss_accepted(ledger_id):

@@ -22,7 +22,9 @@ class Rejoining:
         self._bookie_id = bookie_id
         self._storage = storage
         self._parts = parts
-        self._worklist = Worklist("catching up", self._complete_ends, parts.clock, parts.limits)
+        self._worklist = Worklist(
+            "catching up", self._complete_ends, storage.background, parts.limits
+        )
         self._session_id: int | None = None
 
     async def catch_up(self) -> None:
@@ -37,7 +39,7 @@ class Rejoining:
             await self._storage.indexer.write_waiting()
             self._worklist.replace(reversed(await self._storage.files.usage.ledgers()))
             self._session_id = session_id
-        await self._worklist.work(is_routine=True)
+        await self._worklist.work()
 
     async def _complete_ends(self, ledger_id: LedgerId) -> None:
         metadata, _ = await self._parts.records.get(ledger_id)

@@ -19,12 +19,12 @@ from bookie.storage import BookieStorage
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import Copier
 from ledger.repair.plan import copies_of
-from ledger.repair.throttle import Throttle
 from magnetar.errors import InvalidFrame, LedgerError, LedgerNotFound, NotSupported
 from magnetar.ids import BookieId, LedgerId
 from metadata.batching import in_batches
 from metadata.ledgers import LedgerMetadata, LedgerState
 from metadata.records import RecordReader, encode_record
+from serverlib.throttle import Throttle
 
 POSITION_NAME: Final = "scrub.json"
 _FINISHED: Final = -1
@@ -90,12 +90,12 @@ class Scrubber:
                 await self._advance(self._position._replace(next_file=file_id + 1))
 
     async def _scrub_ledgers(self, copier: Copier) -> None:
-        reads = Throttle(self._clock, self._limits.records_per_second)
+        job = self._storage.background.begin(items_per_second=self._limits.records_per_second)
         end = await self._records.next_id()
         left = range(self._position.next_ledger, end)
         ledger_ids = [ledger_id async for ledger_id in self._records.list() if ledger_id in left]
         async for ledger_id, metadata in in_batches(self._readable_record, ledger_ids):
-            await reads.spend(1)
+            await job.step()
             if metadata is None or not await self._is_intact(metadata, copier):
                 await self._scrub(ledger_id, copier)
             await self._advance(self._position._replace(next_ledger=ledger_id + 1))

@@ -42,8 +42,8 @@ class RepairService:
         rejoining = Rejoining(bookie_id, storage, parts)
         self._jobs = {
             "roster": self.follow_roster,
-            "audit": Auditor(bookie_id, parts, status, folders).run_once,
-            "limbo": LimboRepair(bookie_id, storage.states, parts).run_once,
+            "audit": Auditor(bookie_id, parts, status, storage.background, folders).run_once,
+            "limbo": LimboRepair(bookie_id, storage.states, parts, storage.background).run_once,
             "catch-up": rejoining.catch_up,
             "report": rejoining.report_unclaimed,
             "scrub": Scrubber(bookie_id, storage, disk_check, parts, status).run_once,

@@ -81,7 +81,7 @@ class Leaders:
         `Ownership.refuses_connections`.
         """
         registry, ownership = self._locator.registry, self._ownership
-        if registry.get(name.full) is not None or registry.is_taking_over(name.full):
+        if registry.get(name.full) is not None or registry.is_loading(name.full):
             return self._locator.membership.me()
         if not name.persistent:  # it has no record
             return await self._locator.memory_topics.owner(name) or self._locator.membership.me()

@@ -21,10 +21,12 @@ from broker.topic.log.tail_cache import TailCache
 from broker.topic.topic import Topic
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
+from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
-from magnetar.runtime.clock import Clock, yield_to_loop
+from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore, SessionState
+from serverlib.background_work import BackgroundWork
 from tenants.kafka_replicas import effective_ack_quorum
 from tenants.policies import TopicPolicies
 from tenants.resolver import PolicyResolver
@@ -91,7 +93,7 @@ class Maintenance:
         registry: TopicRegistry,
         memory: MemoryTopics,
         resolver: PolicyResolver,
-        clock: Clock,
+        background: BackgroundWork,
         limits: BrokerLimits,
         unload: Callable[[Topic], Awaitable[None]],
         peers: PeerDirectory,
@@ -102,7 +104,8 @@ class Maintenance:
         self._registry = registry
         self._memory = memory
         self._resolver = resolver
-        self._clock = clock
+        self._background = background
+        self._clock = background.clock
         self._limits = limits
         self._unload = unload
         self._peers = peers
@@ -183,10 +186,7 @@ class Maintenance:
             if level != before:
                 self.policies_changed()
             await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
-            for _ in range(MAX_POSTPONED_S):
-                if not self._registry.is_loading_many():
-                    break
-                await self._clock.sleep(1)
+            await self._background.wait_for_loads(max_wait_s=MAX_POSTPONED_S)
             await self._maintain_all(turn)
 
     async def _maintain_all(self, turn: int) -> None:
@@ -214,24 +214,25 @@ class Maintenance:
         self._policies_stale = True
         while self._policies_stale:
             self._policies_stale = False
-            for number, topic in enumerate(self._registry.all(), 1):
-                if number % MAINTAINED_AT_ONCE == 0:
-                    await yield_to_loop()  # cached policies are resolved without yielding
-                if not await self._memory.keep_or_drop(topic):
-                    continue
-                try:
-                    policies = await self._resolver.resolve(TopicName.parse(topic.name))
-                except MagnetarError as error:
-                    _log.warning(
-                        "%s: cannot read the policies, keeping the old ones: %s",
-                        topic.name,
-                        error,
-                    )
-                else:
-                    topic.follow(policies, log_policy(policies))
-                    topic.standby = topic.standby and policies.standby(self._peers.own_name)
-                    if self._enters_standby(topic):
-                        self._maintain_soon(topic)
+            topics = self._registry.all()
+            for start in range(0, len(topics), MAINTAINED_AT_ONCE):
+                some = topics[start : start + MAINTAINED_AT_ONCE]
+                await all_done(map(self._follow_policies_of, some))
+
+    async def _follow_policies_of(self, topic: Topic) -> None:
+        if not await self._memory.keep_or_drop(topic):
+            return
+        try:
+            policies = await self._resolver.resolve(TopicName.parse(topic.name))
+        except MagnetarError as error:
+            _log.warning(
+                "%s: cannot read the policies, keeping the old ones: %s", topic.name, error
+            )
+            return
+        topic.follow(policies, log_policy(policies))
+        topic.standby = topic.standby and policies.standby(self._peers.own_name)
+        if self._enters_standby(topic):
+            self._maintain_soon(topic)
 
     def _enters_standby(self, topic: Topic) -> bool:
         """Return whether this cluster became a standby for the topic after loading the topic.

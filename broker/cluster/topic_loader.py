@@ -87,6 +87,7 @@ class LogOpener:
                 may_take=may_take,
                 warm=self.arrivals.take_warm_start(name),
                 offloading=self.offloading,
+                expects_appends=decision.expects_appends,
             )
         except LedgerFenced as error:
             raise NotOwner(f"another broker took {name}: {error}; look it up again") from error

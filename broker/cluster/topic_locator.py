@@ -27,6 +27,7 @@ from broker.cluster.ownership.ownership import (
 )
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.topic.topic import Topic
+from ledger.log_positions import UNKNOWN_ENTRIES
 from magnetar.concurrency.together import for_each
 from magnetar.errors import InvalidArgument, NotOwner, TopicNotFound
 from magnetar.runtime.network import Address
@@ -72,7 +73,7 @@ class TopicLocator:
         address = self.membership.address
         if self.registry.get(name.full) is not None:
             return found_here(address, name.full, unreachable_address)
-        if load and self.registry.is_taking_over(name.full):
+        if load and self.registry.is_loading(name.full):
             return await self._load_here(name, HERE, unreachable_address, wait=wait)
         record = await self._record(name, create, must_exist)
         if isinstance(record, PartitionedTopicRecord):
@@ -84,7 +85,9 @@ class TopicLocator:
         )
         if decision.verdict is Verdict.HERE:
             if load or decision.former is not None:
-                return await self._load_here(name, decision, unreachable_address, wait=wait)
+                return await self._load_here(
+                    name, _for_load(decision, record), unreachable_address, wait=wait
+                )
             return found_here(address, name.full, unreachable_address)
         assert decision.broker is not None
         relay = decision.verdict is Verdict.RELAY
@@ -127,7 +130,7 @@ class TopicLocator:
                 name.full, record.owner, owner_address, delegated=True
             )
             if decision.verdict is Verdict.HERE and not self._has(name):
-                self.registry.start_loading(name.full, decision)
+                self.registry.start_loading(name.full, _for_load(decision, record))
         if not self._has(name):
             raise NotOwner(f"this broker does not take {name.full} over from {owner_address}")
 
@@ -138,7 +141,7 @@ class TopicLocator:
         """Return the address of the topic's owner, or None if this broker should serve it."""
         if not name.persistent:
             return await self.memory_topics.owner_address(name)
-        if self.registry.get(name.full) is not None or self.registry.is_taking_over(name.full):
+        if self.registry.get(name.full) is not None or self.registry.is_loading(name.full):
             return None
         record = await self._unpartitioned_record(name, create=True, must_exist=False)
         decision = await self.ownership.for_opening(record.owner)
@@ -157,13 +160,13 @@ class TopicLocator:
             return found
         if not name.persistent:
             return await self.memory_topics.topic(name, create=create and not must_exist)
-        if name.full in self.arrivals.tasks or self.registry.is_taking_over(name.full):
+        if name.full in self.arrivals.tasks or self.registry.is_loading(name.full):
             return await self.registry.obtain(name.full)  # loading checks the record anyway
         record = await self._unpartitioned_record(name, create, must_exist)
         decision = await self.ownership.for_opening(record.owner)
         if decision.broker is not None:
             raise NotOwner(f"{name.full} is served by {decision.broker.address}; look it up again")
-        return await self.registry.obtain(name.full, decision)
+        return await self.registry.obtain(name.full, _for_load(decision, record))
 
     async def open_named(self, topic: str, *, create: bool = True) -> Topic:
         """Parse the name and open the topic. Raises NotServing unless the broker is serving."""
@@ -203,3 +206,8 @@ class TopicLocator:
             await self.deletion.finish(name.full)
             record = await self.catalog.obtain(name)
         return record
+
+
+def _for_load(decision: Decision, record: TopicRecord) -> Decision:
+    was_written = bool(record.ledgers) and record.ledgers[-1].entries == UNKNOWN_ENTRIES
+    return replace(decision, expects_appends=was_written or record.owner is None)

@@ -56,6 +56,8 @@ class BrokerContext:
     probe: Probe
     address: Address
     """The gRPC address that the broker advertises to clients."""
+    cpu_s: Callable[[], float] | None = None
+    """Returns the CPU time of the process, by which background work is paced."""
     more_addresses: Mapping[str, Address] = field(default_factory=dict)
     """The advertised addresses of the other protocols, by protocol name."""
     access: AccessControl = field(default_factory=AccessControl)

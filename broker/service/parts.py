@@ -108,6 +108,7 @@ from metadata.ledgers import LedgerRepository
 from metadata.levels import EVENTS, SteadyLevel
 from metadata.tenant_usage import UsageReports
 from metadata.topics import TopicRepository
+from serverlib.background_work import BackgroundWork
 from tenants.tenant_limits import TenantLimitsCache
 
 _log = logging.getLogger(__name__)
@@ -122,6 +123,12 @@ class BrokerParts:
     def __init__(self, context: BrokerContext) -> None:
         self._context = context
         self.memory = PortMemory(context.settings)
+        self.background = BackgroundWork(
+            context.clock,
+            cpu_s=context.cpu_s,
+            requests=lambda: self.counters.published_batches,
+            loads=lambda: self.registry.mass_loads,
+        )
         self.offloading = _offloading(context)
         self._build_metadata_views(context)
         self._build_topic_factory(context)
@@ -334,7 +341,7 @@ class BrokerParts:
             broker_id=settings.broker_id,
             open_topic=open_existing,
             finish_deletion=self.deletion.finish,
-            clock=context.clock,
+            background=self.background,
             limits=settings.limits,
             claims=self.claims,
         )
@@ -351,6 +358,7 @@ class BrokerParts:
             list_topics=partial(list_partitions, self.metadata_cache),
             is_candidate=self._should_load,
             open_topic=lambda name: self.locator.open(TopicName.parse(name), must_exist=True),
+            background=self.background,
         )
 
     def _build_topic_management(self, context: BrokerContext) -> None:
@@ -373,7 +381,7 @@ class BrokerParts:
             registry=self.registry,
             memory=self.memory_topics,
             resolver=context.resolver,
-            clock=context.clock,
+            background=self.background,
             limits=context.settings.limits,
             unload=self.claims.unload,
             peers=context.peers,
@@ -531,9 +539,8 @@ class BrokerParts:
             cache=self.metadata_cache,
             directory=self.directory,
             broker_id=settings.broker_id,
-            clock=clock,
+            background=self.background,
             reads_per_second=rate,
-            is_busy=self.registry.is_loading_many,
         )
         self.stored_states = StoredStates(
             self.inventory,
@@ -554,7 +561,7 @@ class BrokerParts:
         self.history = BrokerHistory(self.registry, self.inventory, self.connections, clock)
         self.departures = Departures(self.directory, clock)
         self.empty_folders = EmptyFolders(store, self._common_level)
-        self.ledger_census = LedgerCensus(LedgerRepository(store), clock)
+        self.ledger_census = LedgerCensus(LedgerRepository(store), self.background)
 
     # --- callbacks through which a component reaches components that are created after it
 

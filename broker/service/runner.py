@@ -50,6 +50,7 @@ class BrokerRunner:
         for source in (parts.directory, context.resolver, context.peers):
             self._cancels.append(source.on_change(parts.replication_scanner.scan_soon))
         await parts.membership.join()
+        parts.background.server_started()
         parts.maintenance.start()
         parts.balancer.start()
         self.spawn(held_level.run(), "held level")
@@ -63,7 +64,7 @@ class BrokerRunner:
         self.spawn(parts.uptime.run(), "uptime")
         self.spawn(parts.schedule_scanner.run(), "schedule scanner")
         self.spawn(context.resolver.run_sweeps(clock), "policy sweep")
-        self.spawn(parts.empty_folders.run(clock), "empty folders")
+        self.spawn(parts.empty_folders.run(parts.background), "empty folders")
         self.spawn(parts.spill_store.run(), "spilled ledgers")
         self.spawn(parts.offset_mirror.run(), "offset mirror")
         self.spawn(parts.backups.run_deferred(self._has_lowest_id), "deferred deletions")

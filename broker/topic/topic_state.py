@@ -207,6 +207,7 @@ class TopicState:
         self._log.index.stored(
             position.ledger_id, position.entry_id, prefix.first_ordinal, end, len(body)
         )
+        self._log.index.replayed(position, prefix.first_ordinal, end)
         self._since_entries += 1
         self._since_bytes += len(body)
 

@@ -22,7 +22,6 @@ from ledger.backup.repository import BackupRepository
 from ledger.driver import LedgerStore
 from ledger.offload.limits import OffloadLimits
 from ledger.offload.store import OffloadStore
-from ledger.repair.throttle import Throttle
 from magnetar.admin.backups import check_keep
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
@@ -47,6 +46,7 @@ from metadata.original import OriginalRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 from serverlib.runtime.object_store import ObjectStore, ObjectStoreError
+from serverlib.throttle import Throttle
 
 PROGRESS_INTERVAL_S: Final = 0.5
 DEFERRED_INTERVAL_S: Final = 15.0

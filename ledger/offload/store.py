@@ -22,7 +22,6 @@ from ledger.offload.cache import ReadCache
 from ledger.offload.failures import FailedReads, WrongStore
 from ledger.offload.limits import OffloadLimits
 from ledger.offload.transfer import LedgerObject, within
-from ledger.repair.throttle import Throttle
 from magnetar.errors import AlreadyExists
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -38,6 +37,7 @@ from serverlib.runtime.object_store import (
     ObjectStoreError,
     put_bytes,
 )
+from serverlib.throttle import Throttle
 
 MAX_MISSING: Final = 10_000
 """The number of missing objects that are remembered. Others are reported as unavailable."""

@@ -10,7 +10,6 @@ when.
 - ``copying``: finds the entries that a bookie lacks, and copies them to it
 - ``repairer``: carries out the plan for one ledger
 - ``restored``: checks for ledgers whose metadata was lost in a restore from a backup
-- ``throttle``: limits the rate of background work
 - ``limits``: settings
 - ``assembly``: creates and connects these parts
 """

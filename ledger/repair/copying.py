@@ -14,12 +14,12 @@ from ledger.overload import retry_while_overloaded
 from ledger.range_reader import RangeReader
 from ledger.repair.plan import Copy
 from ledger.repair.roster import Roster
-from ledger.repair.throttle import Throttle
 from ledger.wire import AddRequest, LedgerEntry, ReadRequest, Status
 from magnetar.errors import LedgerError
 from magnetar.ids import BookieId, EntryId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata
+from serverlib.throttle import Throttle
 
 _BATCH_ENTRIES: Final = 256
 _BATCH_BYTES: Final = 1 << 20

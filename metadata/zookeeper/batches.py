@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -39,6 +39,8 @@ class Call:
     size_bytes: int
     response: asyncio.Future[Any]
     settle: Settle
+    needs_sync: bool = False
+    """Whether the server must first catch up with the leader."""
 
 
 class _Batches(ABC):
@@ -85,6 +87,9 @@ class _Batches(ABC):
     def _submit_batch(self) -> None:
         # No call joins the batch later, or a read could overtake a watch that was set before it.
         batch = self._take()
+        sync_errors: list[BaseException] = []
+        if any(call.needs_sync for call in batch):
+            self._submit_sync(batch, sync_errors.append)
 
         def is_wanted() -> bool:
             batch[:] = [call for call in batch if not call.response.done()]
@@ -95,6 +100,8 @@ class _Batches(ABC):
 
         def settle(outcomes: Any, error: BaseException | None) -> None:
             self._in_flight -= 1
+            if sync_errors:
+                outcomes, error = None, sync_errors[0]
             if len(batch) == 1:
                 batch[0].settle(outcomes, error)
             else:
@@ -103,6 +110,19 @@ class _Batches(ABC):
 
         self._in_flight += 1
         self._window.submit(lambda: self._send(batch), settle, is_wanted=is_wanted)
+
+    def _submit_sync(self, batch: list[Call], on_error: Callable[[BaseException], None]) -> None:
+        """ZooKeeper runs a session's requests in order, so the batch need not await the sync."""
+
+        def settle(_outcome: Any, error: BaseException | None) -> None:
+            if error is not None:
+                on_error(error)
+
+        self._window.submit(
+            self._requests.sync,
+            settle,
+            is_wanted=lambda: any(not call.response.done() for call in batch),
+        )
 
     def _submit_alone(self, call: Call) -> None:
         self._window.submit(

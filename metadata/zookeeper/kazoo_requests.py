@@ -15,6 +15,7 @@ from kazoo.protocol.serialization import (
     Exists,
     GetChildren,
     GetData,
+    Sync,
     int_struct,
     multiheader_struct,
     read_buffer,
@@ -135,3 +136,6 @@ class KazooRequests:
 
     def exists(self, path: str, watch: Callable[[Any], None]) -> _Result:
         return self.send(Exists(path, watch))
+
+    def sync(self) -> _Result:
+        return self.send(Sync("/"))

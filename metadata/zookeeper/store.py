@@ -23,9 +23,9 @@ import logging
 import socket
 import ssl
 import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kazoo import exceptions as kazoo_errors
 from kazoo.client import KazooClient
@@ -54,7 +54,7 @@ from magnetar.runtime.clock import Clock, SystemClock
 from metadata.callbacks import Callbacks, Watches
 from metadata.credentials import Login, Subject, ZooKeeperLogins, users_of
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
-from metadata.paths import LEDGERS, is_leaf
+from metadata.paths import LEDGERS, TOPICS, is_leaf, is_usually_absent
 from metadata.shutdown import MAX_SILENCE_S
 from metadata.store import (
     ABSENT,
@@ -82,6 +82,7 @@ STOP_TIMEOUT_S: Final = 3.0
 LOGIN_RETRIES: Final = 6
 MAX_SASL_ROUNDS: Final = 4
 ANY_VERSION: Final = -1
+EPHEMERAL: Final = 1
 
 _log = logging.getLogger(__name__)
 
@@ -121,6 +122,12 @@ _PROOFS: Final = (
 """The kazoo errors that ZooKeeper returns only to a live session. Like a successful response, they
 prove that the session has not expired.
 """
+
+
+class _Read(NamedTuple):
+    operation: Callable[[str, None], Any]
+    path: str
+    needs_sync: bool
 
 
 def translate(error: BaseException, path: str) -> MagnetarError:
@@ -201,8 +208,8 @@ class ZooKeeperStore:
         self._requests = KazooRequests(client)
         self._writes = WriteBatches(self._window, self._requests)
         self._gets = ReadBatches(self._window, self._requests)
-        self._reading: set[tuple[object, str]] = set()
-        self._reads: SharedCalls[tuple[object, str], Any] = SharedCalls()
+        self._reading: set[_Read] = set()
+        self._reads: SharedCalls[_Read, Any] = SharedCalls()
         self._session_id = 0
         self._state = SessionState.SUSPENDED
         self._proof_s = clock.monotonic_s()
@@ -313,11 +320,11 @@ class ZooKeeperStore:
         return self._listeners.add(callback)
 
     async def get(self, path: str) -> Record:
-        value, stat = await self._read(self._get, path)
+        value, stat = await self._read(GetData, path)
         return Record(value or b"", stat.version)  # other programs can store null
 
     async def children(self, path: str) -> list[str]:
-        names = await self._read(self._list, path)
+        names = await self._read(GetChildren, path)
         return sorted(names)
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
@@ -325,18 +332,37 @@ class ZooKeeperStore:
         check_value(path, value)
         if path == "/":
             raise AlreadyExists("/ already exists")
-        if path.startswith(LEDGERS) and not ephemeral:
-            # Only ledgers: other creations fail too often, which rolls their whole batch back.
-            acl = self._client.default_acl or OPEN_ACL_UNSAFE
-            with contextlib.suppress(NotFound):  # the parent is missing
-                await self._transact([Create(self._full(path), value, acl, 0)], path, len(value))
-                return 0
-
-        def begin(full: str) -> Any:
-            return self._client.create_async(full, value, ephemeral=ephemeral, makepath=True)
-
-        await self._call(begin, path)
+        acl = self._client.default_acl or OPEN_ACL_UNSAFE
+        step = Create(self._full(path), value, acl, EPHEMERAL if ephemeral else 0)
+        try:
+            if path.startswith(LEDGERS) and not ephemeral:
+                # Only ledgers: other creations fail too often, which rolls their whole batch back.
+                await self._transact([step], path, len(value))
+            elif path.startswith(f"{TOPICS}/") and is_leaf(path):  # its bucket is often new
+                await self._create_with_ancestors([parent_of(path)], step)
+            else:
+                await self._call(partial(self._send, step), path)
+        except NotFound:
+            ancestors = [path[:end] for end in range(1, len(path)) if path[end] == "/"]
+            await self._create_with_ancestors(ancestors, step)
         return 0
+
+    async def _create_with_ancestors(self, ancestors: list[str], step: Any) -> None:
+        """Create those of the ancestors that are missing, and then the node, in one round trip."""
+        timeout_s = await self._connected()
+        steps = [Create(self._full(one), b"", step.acl, 0) for one in ancestors]
+        responses = [self._request(partial(self._send, one), one.path) for one in (*steps, step)]
+        *of_ancestors, outcome = await asyncio.gather(
+            *(self._within(response, timeout_s) for response in responses), return_exceptions=True
+        )
+        if isinstance(outcome, NotFound):
+            causes = (one for one in of_ancestors if not isinstance(one, AlreadyExists | NotFound))
+            outcome = next((one for one in causes if isinstance(one, BaseException)), outcome)
+        if isinstance(outcome, BaseException):
+            raise outcome
+
+    def _send(self, request: Any, _full: str) -> Any:
+        return self._requests.send(request)
 
     async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         check_path(path)
@@ -451,43 +477,34 @@ class ZooKeeperStore:
 
     # Calls.
 
-    async def _read(self, read: Callable[[str], Awaitable[Any]], path: str) -> Any:
-        """Run a read request.
+    async def _read(self, operation: Callable[[str, None], Any], path: str) -> Any:
+        """Run a read request. Concurrent reads of a node share one.
 
-        If the node is missing, call ZooKeeper's `sync` and read again, because the server may lag
-        behind the leader. Concurrent reads of a node share a request, and so do concurrent syncs.
+        A node counts as missing only after ZooKeeper's `sync`, because the server may lag behind
+        the leader. That takes a second round trip, unless the node is expected to be missing.
         """
         check_path(path)
-        try:
-            return await self._shared_call(read, path)
-        except NotFound:
-            await self._shared_call(self._sync, "/")
-            return await self._shared_call(read, path)
+        if not is_usually_absent(path):
+            with contextlib.suppress(NotFound):
+                return await self._shared(_Read(operation, path, needs_sync=False))
+        return await self._shared(_Read(operation, path, needs_sync=True))
 
-    async def _shared_call(self, read: Callable[[str], Awaitable[Any]], path: str) -> Any:
-        key = read, path
-        if key in self._reading:
+    async def _shared(self, read: _Read) -> Any:
+        if read in self._reading:
             async with self._timeout():
-                return await self._reads.join_next(key, partial(read, path))
-        self._reading.add(key)  # a lone read is not shared, because that costs a task
+                return await self._reads.join_next(read, partial(self._batched, read))
+        self._reading.add(read)  # a lone read is not shared, because that costs a task
         try:
-            return await read(path)
+            return await self._batched(read)
         finally:
-            self._reading.remove(key)
+            self._reading.remove(read)
 
-    def _list(self, path: str) -> Awaitable[Any]:
-        return self._batched(GetChildren, path)
-
-    def _sync(self, path: str) -> Awaitable[Any]:
-        return self._call(self._client.sync_async, path)
-
-    def _get(self, path: str) -> Awaitable[Any]:
-        return self._batched(GetData, path)
-
-    async def _batched(self, operation: Callable[[str, None], Any], path: str) -> Any:
-        timeout_s, full = await self._connected(), self._full(path)
+    async def _batched(self, read: _Read) -> Any:
+        timeout_s = await self._connected()
+        full = self._full(read.path)
         response, settle = self._new_response(full)
-        self._gets.submit(Call([operation(full, None)], len(full), response, settle))
+        operations = [read.operation(full, None)]
+        self._gets.submit(Call(operations, len(full), response, settle, read.needs_sync))
         return await self._within(response, timeout_s)
 
     async def _transact(self, steps: list[Any], path: str, size_bytes: int) -> None:

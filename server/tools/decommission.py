@@ -14,7 +14,6 @@ from typing import Final
 from broker.service.monitoring.ledger_census import is_unreadable
 from ledger.repair.assembly import RepairParts
 from ledger.repair.restored import require_all_claimed
-from ledger.repair.throttle import Throttle
 from magnetar.errors import (
     BadVersion,
     InvalidArgument,
@@ -31,6 +30,7 @@ from metadata.levels import REPAIR
 from metadata.restorations import Restorations
 from metadata.topics import all_topics
 from server.tools.fsck import Report, count_copies
+from serverlib.throttle import Throttle
 
 SHOWN_TOPICS: Final = 5
 

@@ -11,7 +11,7 @@ import pytest
 from bookie.compaction import Compactor
 from bookie.counters import StorageCounters
 from bookie.limits import GIB, MIB, TIB, BookieLimits, ServerLimits
-from bookie.pace import ENTRIES_PER_TURN, ReadTurns
+from bookie.read_turns import ENTRIES_PER_TURN, ReadTurns
 from ledger.wire import ReadLacRequest, ReadRequest, Status, encode_read, encode_read_lac
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.served import connect, serving

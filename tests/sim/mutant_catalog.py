@@ -491,6 +491,12 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "next_ledger_deleted_although_taken",
+        "M3: a ledger that was created early is deleted as unused after the chain has taken it",
+        ("ledger/next_ledger.py", "        self._created = None\n        return", "        return"),
+        workload="log",
+    ),
+    _mutant(
         "pending_added_out_of_order",
         "M3: after a ledger failed its pending entries are added again in another order",
         (

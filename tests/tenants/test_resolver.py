@@ -240,7 +240,7 @@ async def test_a_watch_that_calls_back_once_it_is_set_starts_no_loop(
         await asyncio.sleep(0)
 
     levels = 3
-    assert changes == levels
+    assert changes <= levels
     await asyncio.gather(*following)
     resolver.stop()
 

@@ -21,6 +21,7 @@ from broker.api.internal_topics import may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
 from broker.api.topic_pattern import TopicPattern
 from broker.cluster.catalog.topic_counts import TopicCounts
+from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     AlreadyExists,
     BadVersion,
@@ -156,7 +157,7 @@ class TopicCatalog:
             )
         with contextlib.suppress(AlreadyExists):
             partitions = 0 if policies.global_order else policies.auto_create_partitions
-            await self._create(name, partitions, {})
+            return await self._create(name, partitions, {})
         return await self._existing(name)
 
     async def would_create(self, name: TopicName) -> bool:
@@ -428,26 +429,30 @@ class TopicCatalog:
 
     async def _create(
         self, name: TopicName, partitions: int, properties: Mapping[str, str]
-    ) -> None:
+    ) -> AnyTopicRecord:
         await self._refuse_if_restoring(name)
         now_ms, pairs = self._clock.wall_ms(), tuple(sorted(properties.items()))
+        record: AnyTopicRecord
         async with self.within_topic_limit(name, partitions):
             if partitions:
-                await self._partitioned.create(
-                    PartitionedTopicRecord(name.full, partitions, now_ms, properties=pairs)
-                )
+                record = PartitionedTopicRecord(name.full, partitions, now_ms, properties=pairs)
+                await self._partitioned.create(record)
             else:
-                await self._topics.create(
-                    TopicRecord(name.full, created_ms=now_ms, properties=pairs)
-                )
-            try:
-                # A deletion lists the topics after it has deleted the namespace, so at least one
-                # of the two calls sees the other's write. The cache could be too old for that.
-                await NamespaceRepository(self._store).get(name.tenant, name.namespace)
-            except NotFound:
-                if await self._withdraw(name, now_ms):
-                    raise NamespaceNotFound(name.tenant, name.namespace) from None
-        await self.notify_changed(name)
+                record = TopicRecord(name.full, created_ms=now_ms, properties=pairs)
+                await self._topics.create(record)
+            await all_done([self._check_namespace(name, now_ms), self.notify_changed(name)])
+        return record
+
+    async def _check_namespace(self, name: TopicName, created_ms: int) -> None:
+        """Withdraw a new topic whose namespace is gone, and raise NamespaceNotFound."""
+        try:
+            # A deletion lists the topics after it has deleted the namespace, so at least one
+            # of the two calls sees the other's write. The cache could be too old for that.
+            await NamespaceRepository(self._store).get(name.tenant, name.namespace)
+        except NotFound:
+            if await self._withdraw(name, created_ms):
+                await self.notify_changed(name)
+                raise NamespaceNotFound(name.tenant, name.namespace) from None
 
     async def _withdraw(self, name: TopicName, created_ms: int) -> bool:
         """Delete a topic that was just created, unless it is in use. Return whether it is gone."""

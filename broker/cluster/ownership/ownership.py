@@ -85,6 +85,8 @@ class Decision:
     """What the load must await first. It raises NotOwner if `former` responds again."""
     loading: bool = False
     """Whether `broker` has just agreed to take the topic over."""
+    expects_appends: bool = False
+    """Whether the topic is new, or its last owner was writing it."""
 
 
 HERE = Decision(Verdict.HERE)

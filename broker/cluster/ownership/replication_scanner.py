@@ -22,6 +22,7 @@ from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
+from serverlib.background_work import BackgroundWork
 from serverlib.in_turns import in_turns
 from tenants.errors import NamespaceNotFound, PolicyError
 
@@ -45,6 +46,7 @@ class ReplicationScanner:
         list_topics: Callable[[str, str], Awaitable[dict[str, int]]],
         is_candidate: Callable[[str], bool],
         open_topic: Visit,
+        background: BackgroundWork,
     ) -> None:
         self._cached = cached
         self._ownership = ownership
@@ -53,6 +55,7 @@ class ReplicationScanner:
         self._list_topics = list_topics
         self._is_candidate = is_candidate
         self._open_topic = open_topic
+        self._background = background
         self._soon = asyncio.Event()
 
     def scan_soon(self) -> None:
@@ -78,7 +81,9 @@ class ReplicationScanner:
         """Scan once. Raises MetadataError."""
         await self._cached.store.catch_up()
         waiting: list[TopicName] = []
+        job = self._background.begin()
         async for tenant, namespace in self._cached.namespaces():
+            await job.step()
             with suppress(NamespaceNotFound):
                 topics = await self._maybe_replicated(tenant, namespace)
                 async for name in in_turns(_partitions(topics)):

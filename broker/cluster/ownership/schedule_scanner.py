@@ -6,7 +6,8 @@ owner would deliver no delayed messages until a client opened it.
 The metadata store lists the topics with delayed messages, and hashing assigns each topic to one
 broker. A broker checks its assigned topics periodically, and whenever a broker joins or leaves.
 Topics without a known live owner are checked first. The remaining topics are checked in the
-cache, and read at a limited rate if they have changed.
+cache, and read at a limited rate if they have changed. Consumers wait for this scan, so it does not
+give way as background work does.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from metadata.scheduled_topics import ScheduledTopics
 from metadata.store import MetadataStore
 from metadata.topics import Owner, TopicRepository
 from serverlib.in_turns import in_turns
+from serverlib.throttle import Throttle
 
 _log = logging.getLogger(__name__)
 
@@ -57,7 +59,7 @@ class ScheduleScanner:
         self._broker_id = broker_id
         self._is_serving = is_serving
         self._open_topic = open_topic
-        self._clock = clock
+        self._reads = Throttle(clock, limits.schedule_scan_reads_per_second)
         self._limits = limits
         self._left: set[str] = set()
         """The topics that still had delayed messages when this broker closed them.
@@ -143,7 +145,7 @@ class ScheduleScanner:
             if len(marks) == 1 and await self._is_unchanged(name):
                 continue
             await self._try_check(name, marks)
-            await self._clock.sleep(1 / self._limits.schedule_scan_reads_per_second)
+            await self._reads.spend(1)
 
     async def _is_unchanged(self, name: str) -> bool:
         """Return whether a topic still has delayed messages, and its last known owner."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -26,8 +25,6 @@ from metadata.brokers import BrokerRegistration
 from serverlib.runtime.cycles import free_when_unused
 
 MANY_LOADS: Final = 24
-MANY_LOADS_LINGER_S: Final = 3.0
-"""Loads come in waves, and the producers of a loaded topic still have to open its next ledger."""
 
 Load = Callable[[str, Decision], Awaitable[Topic]]
 MAX_FAILURES: Final = 1_000
@@ -51,8 +48,8 @@ class TopicRegistry:
         self._loads = LoadAdmission(limits.load_timeout_s)
         self._topics: dict[str, Topic] = {}
         self._loading: dict[str, asyncio.Task[Topic]] = {}
-        self._loading_many_until_s = -math.inf
-        self._taking_over: set[str] = set()
+        self.mass_loads = 0
+        """Grows with each load that begins or ends while `MANY_LOADS` are running."""
         self._closing: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, LoadFailure] = {}
         self._ending: set[asyncio.Task[None]] = set()
@@ -101,10 +98,6 @@ class TopicRegistry:
         finally:
             del task  # the traceback of its error has this frame
 
-    def is_loading_many(self) -> bool:
-        """Return whether so many topics are loading that background work should give way."""
-        return asyncio.get_running_loop().time() < self._loading_many_until_s
-
     def is_loading(self, name: str) -> bool:
         return name in self._loading
 
@@ -115,10 +108,6 @@ class TopicRegistry:
             await asyncio.wait(loads.values(), timeout=timeout_s)
         return [name for name, task in loads.items() if not task.done()]
 
-    def is_taking_over(self, name: str) -> bool:
-        """Return whether the topic is being taken from an owner that its record may still name."""
-        return name in self._taking_over
-
     def start_loading(self, name: str, decision: Decision) -> asyncio.Task[Topic]:
         """Start to load a topic that is not loaded, unless that has begun. Return the task."""
         task = self._loading.get(name)
@@ -126,10 +115,7 @@ class TopicRegistry:
             self.check_capacity()
             task = asyncio.get_running_loop().create_task(self._run_load(name, decision))
             self._loading[name] = task
-            if len(self._loading) >= MANY_LOADS:
-                self._loading_many_until_s = task.get_loop().time() + MANY_LOADS_LINGER_S
-            if decision.former is not None:
-                self._taking_over.add(name)
+            self.mass_loads += len(self._loading) >= MANY_LOADS
             task.add_done_callback(lambda done: self._loaded(name, done))
         return task
 
@@ -161,8 +147,8 @@ class TopicRegistry:
             await self.until_closed(name)
 
     def _loaded(self, name: str, task: asyncio.Task[Topic]) -> None:
+        self.mass_loads += len(self._loading) >= MANY_LOADS
         self._loading.pop(name, None)
-        self._taking_over.discard(name)
         self._failures.pop(name, None)
         error = None if task.cancelled() else task.exception()
         if error is not None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
 
 from broker.cluster.ownership.cached_topics import CachedTopics
 from broker.cluster.ownership.claims import RELEASED, Claims
@@ -19,13 +20,17 @@ from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerLimits
 from magnetar.errors import InvalidArgument, MagnetarError
-from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
+from serverlib.background_work import BackgroundWork
 from serverlib.in_turns import in_turns
+from serverlib.throttle import Throttle
+
+MAX_POSTPONED_S: Final = 5.0
+"""How long the load of an unused topic waits for those that clients need."""
 
 _log = logging.getLogger(__name__)
 
@@ -46,7 +51,7 @@ class TopicScanner:
         broker_id: str,
         open_topic: Visit,
         finish_deletion: Visit,
-        clock: Clock,
+        background: BackgroundWork,
         limits: BrokerLimits,
         claims: Claims,
     ) -> None:
@@ -60,9 +65,11 @@ class TopicScanner:
         self._broker_id = broker_id
         self._open_topic = open_topic
         self._finish_deletion = finish_deletion
-        self._clock = clock
+        self._background = background
+        self._clock = background.clock
         self._limits = limits
         self._claims = claims
+        self._loads = Throttle(self._clock, limits.topic_scan_loads_per_second)
         self._partitioned = PartitionedTopicRepository(store)
         self._ending: set[str] = set()
         """The partitioned topics that were being deleted during the last scan."""
@@ -92,8 +99,9 @@ class TopicScanner:
         `finish_partitioned` resumes the interrupted deletion of a partitioned topic.
         """
         seen, self._ending = self._ending, set()
+        job = self._background.begin(items_per_second=self._limits.topic_scan_reads_per_second)
         async for name in self._mine():
-            await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
+            await job.step()
             try:
                 if not await self._may_be_due(name):
                     continue
@@ -190,6 +198,7 @@ class TopicScanner:
         return deadline.rules != self._claims.rules_digest(await self._cached.policies(name))
 
     async def _visit(self, name: TopicName, record: TopicRecord) -> None:
+        await self._background.wait_for_loads(max_wait_s=MAX_POSTPONED_S)
         self.visits += 1
         await (self._finish_deletion if record.deleting else self._open_topic)(name.full)
-        await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
+        await self._loads.spend(1)

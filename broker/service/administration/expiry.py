@@ -34,6 +34,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import PolicyRepository
 from metadata.topics import TopicRecord, TopicRepository
 from serverlib.in_turns import in_turns
+from serverlib.throttle import Throttle
 from tenants.expiry_periods import SUBSCRIPTION_EXPIRY, TOPIC_EXPIRY, restart_period
 from tenants.policies import TopicPolicies
 
@@ -77,11 +78,15 @@ class ExpiryScanner:
         self._cached_topics = TopicRepository(self._cached.store)
         self._cached_records = PartitionedTopicRepository(self._cached.store)
         self._users = TopicUsers(broker=broker, store=store, routing=routing)
+        self._reads = Throttle(self._clock, self._limits.topic_scan_reads_per_second)
+        self._loads = Throttle(self._clock, self._limits.topic_scan_loads_per_second)
 
     async def scan(self) -> None:
         """Scan once. Raises MetadataError."""
         self._users.begin_scan()
+        job = self._broker.parts.background.begin()
         async for name in self._with_policy():
+            await job.step()
             if not self._broker.serving or self._broker.parts.site.level() < INACTIVITY:
                 return
             try:
@@ -220,7 +225,7 @@ class ExpiryScanner:
         return uses is not None and self._is_due(WHOLE_TOPIC, uses[WHOLE_TOPIC], rules)
 
     async def _pace(self) -> None:
-        await self._clock.sleep(1 / self._limits.topic_scan_loads_per_second)
+        await self._loads.spend(1)
 
     # --- topics without partitions
 
@@ -316,7 +321,7 @@ class ExpiryScanner:
     async def _ask_owner(self, partition: TopicRecord) -> Targets:
         if self._broker.parts.ownership.registration_of(partition.owner) is None:
             await self._pace()
-        await self._clock.sleep(1 / self._limits.topic_scan_reads_per_second)
+        await self._reads.spend(1)
         question = Proposal(kind=OperationKind.EXPIRE_SUBSCRIPTION)
         prepared = await self._routing.at_owner(
             TopicName.parse(partition.name),

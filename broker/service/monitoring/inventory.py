@@ -24,7 +24,6 @@ from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, MetadataError, NotFound
-from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
 from metadata.cached import CachedStore
@@ -38,6 +37,7 @@ from metadata.tenants import NamespaceRepository, TenantRepository
 from metadata.topic_generations import TopicGenerations
 from metadata.topics import Owner, TopicRecord, TopicRepository
 from metadata.unloaded_state import UnloadedState
+from serverlib.background_work import BackgroundWork
 from serverlib.in_turns import in_turns
 
 READS_AT_ONCE: Final = 32
@@ -48,8 +48,6 @@ LISTING_PAUSE_FACTOR: Final = 20
 RELIST_S: Final = 600.0
 """The longest time between two listings of a namespace, in case a notification was lost."""
 RETRY_S: Final = 1.0
-BUSY_PAUSE_S: Final = 2.0
-"""The pause between reads while the broker has more urgent work, such as a takeover."""
 SETTLE_S: Final = 0.25
 
 _log = logging.getLogger(__name__)
@@ -90,9 +88,8 @@ class TopicInventory:
         cache: CachedStore,
         directory: BrokerDirectory,
         broker_id: str,
-        clock: Clock,
+        background: BackgroundWork,
         reads_per_second: float,
-        is_busy: Callable[[], bool],
     ) -> None:
         self._tenants = TenantRepository(store)
         self._namespaces = NamespaceRepository(store)
@@ -104,9 +101,9 @@ class TopicInventory:
         self._cached_records = PartitionedTopicRepository(cache)
         self._directory = directory
         self._broker_id = broker_id
-        self._clock = clock
+        self._background = background
+        self._clock = background.clock
         self._reads_per_second = reads_per_second
-        self._is_busy = is_busy
         self._root = _Node("", self._tenants.watch_list, self._read_tenants)
         self._unwatched: dict[_Node, None] = {}
         self._stale: dict[_Node, None] = {}
@@ -153,32 +150,35 @@ class TopicInventory:
         try:
             while True:
                 await self._work.wait()
-                await self._read_some()
-                # A watch fires when it is set. The pause lets it do so before the first read.
-                for node in [*islice(self._unwatched, READS_AT_ONCE)]:
-                    del self._unwatched[node]
-                    node.cancel = node.watch(partial(self._fired, node))
-                    self._stale[node] = None
-                if self._stale and self._is_busy():
-                    await self._clock.sleep(BUSY_PAUSE_S)
-                elif self._stale:
-                    await self._clock.sleep(
-                        min(len(self._stale), READS_AT_ONCE) / self._reads_per_second
-                    )
-                else:
-                    self._work.clear()
-                    self._settled.set()
+                await self._read_all()
+                self._work.clear()
+                self._settled.set()
         finally:
             stop_following()
             self._remove(self._root)
 
-    async def _read_some(self) -> None:
+    async def _read_all(self) -> None:
+        job = self._background.begin(items_per_second=self._reads_per_second)
+        while True:
+            reads = await self._read_some()
+            # A watch fires when it is set. The step lets it do so before the first read.
+            for node in [*islice(self._unwatched, READS_AT_ONCE)]:
+                del self._unwatched[node]
+                node.cancel = node.watch(partial(self._fired, node))
+                self._stale[node] = None
+            if not self._stale:
+                return
+            await job.step(reads)
+
+    async def _read_some(self) -> int:
+        """Read some stale nodes, and return their number."""
         some = [*islice(self._stale, READS_AT_ONCE)]
         for node in [node for node in some if node.read == self._read_topics][LISTINGS_AT_ONCE:]:
             some.remove(node)
         for node in some:
             del self._stale[node]
         await asyncio.gather(*map(self._read, some))
+        return len(some)
 
     async def _read(self, node: _Node) -> None:
         try:

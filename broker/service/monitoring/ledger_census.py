@@ -18,8 +18,9 @@ from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
-from magnetar.runtime.clock import Clock
+from metadata.batching import BATCH_SIZE
 from metadata.ledgers import LedgerMetadata, LedgerRepository
+from serverlib.background_work import BackgroundWork, Job
 
 PAUSE_FACTOR: Final = 10
 """A census is reused for this many times as long as it took."""
@@ -42,9 +43,13 @@ class LedgerGroups:
         self._examples: dict[object, LedgerMetadata] = {}
         self._sizes: Counter[object] = Counter()
 
-    async def read(self, records: LedgerRepository) -> LedgerGroups:
+    async def read(self, records: LedgerRepository, job: Job | None = None) -> LedgerGroups:
         """Add all ledgers of the cluster. Raises MetadataError."""
+        count = 0
         async for ledger in records.read_all():
+            count += 1
+            if job is not None and count % BATCH_SIZE == 0:
+                await job.step(BATCH_SIZE)
             fragments = frozenset((one.ensemble, one.under_replicated) for one in ledger.fragments)
             key = fragments, Layout.of(ledger), ledger.wanted_write_quorum
             self._examples.setdefault(key, ledger)
@@ -78,9 +83,10 @@ def is_unreadable(ledger: LedgerMetadata, roster: Roster) -> bool:
 class LedgerCensus:
     """Takes a census in the background, and only when someone asks for one."""
 
-    def __init__(self, records: LedgerRepository, clock: Clock) -> None:
+    def __init__(self, records: LedgerRepository, background: BackgroundWork) -> None:
         self._records = records
-        self._clock = clock
+        self._background = background
+        self._clock = background.clock
         self._groups: LedgerGroups | None = None
         self._fresh_until_s = self._took_s = 0.0
         self._wanted = asyncio.Event()
@@ -103,7 +109,7 @@ class LedgerCensus:
             await self._wanted.wait()
             begun_s = self._clock.monotonic_s()
             with suppress(MagnetarError):
-                self._groups = await LedgerGroups().read(self._records)
+                self._groups = await LedgerGroups().read(self._records, self._background.begin())
             now_s = self._clock.monotonic_s()
             self._took_s = now_s - begun_s
             self._fresh_until_s = now_s + self._took_s * PAUSE_FACTOR

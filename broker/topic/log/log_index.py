@@ -14,7 +14,8 @@ from collections.abc import Iterable, Sequence
 
 from broker.topic.log.memory_log import AnyLog
 from broker.topic.log.stored_entry import StoredEntry
-from magnetar.ids import LedgerId
+from ledger.position import BEFORE_FIRST, Position
+from magnetar.ids import EntryId, LedgerId
 from metadata.topics import LedgerInfo
 
 MAX_SAMPLES = 256
@@ -62,7 +63,60 @@ class LogIndex:
 
         The index has already copied each ledger's first ordinal (message number) from this version.
         """
+        self._replayed_ordinals = array("q")
+        """The first ordinals of the last replayed entries, and the end of the last one."""
+        self._last_replayed = BEFORE_FIRST
         self.end_ordinal = 0
+
+    def replayed(self, position: Position, first_ordinal: int, end_ordinal: int) -> None:
+        """Remember where a message is that a returning consumer is likely to need."""
+        ordinals = self._replayed_ordinals
+        last = self._last_replayed
+        follows = position.ledger_id == last.ledger_id and position.entry_id == last.entry_id + 1
+        if not follows or ordinals[-1] != first_ordinal:
+            ordinals = self._replayed_ordinals = array("q", [first_ordinal])
+        elif len(ordinals) > MAX_SAMPLES:
+            del ordinals[: MAX_SAMPLES // 2]
+        ordinals.append(end_ordinal)
+        self._last_replayed = position
+
+    def position_before(self, ordinal: int) -> Position | None:
+        """Return the position before a stored message's entry, or None if that needs a search."""
+        ordinals = self._replayed_ordinals
+        ledgers = self._log.record.ledgers
+        if ordinals and ordinals[0] <= ordinal < ordinals[-1]:
+            ledger_id = self._last_replayed.ledger_id
+            entry_id = self._last_replayed.entry_id - (
+                len(ordinals) - 1 - bisect_right(ordinals, ordinal)
+            )
+            if self._log.record.ledger(ledger_id) is None:
+                return None
+            if entry_id > 0:
+                return Position(ledger_id, EntryId(entry_id - 1))
+            ordinal = ordinals[0]
+        at = self._ledger_of(ordinal)
+        if at is None or self.first_ordinal_of(ledgers[at].ledger_id) != ordinal:
+            return None
+        if at == 0:
+            return BEFORE_FIRST
+        previous = ledgers[at - 1]
+        return Position(previous.ledger_id, EntryId(previous.entries - 1))
+
+    def _ledger_of(self, ordinal: int) -> int | None:
+        """Return the index of the last ledger that begins by this ordinal, if that is known."""
+        ledgers = self._log.record.ledgers
+        low = 0
+        high = len(ledgers) - (bool(ledgers) and not self._log.entries_of(ledgers[-1]))
+        while low < high:
+            middle = (low + high) // 2
+            first = self.first_ordinal_of(ledgers[middle].ledger_id)
+            if first is None:
+                return None
+            if first <= ordinal:
+                low = middle + 1
+            else:
+                high = middle
+        return low - 1 if low else None
 
     def stored(
         self,

@@ -499,6 +499,8 @@ class TopicLog:
         """
         if ordinal >= self.end_ordinal:
             return self.last_position
+        if self.managed.persistent and (known := self.index.position_before(ordinal)) is not None:
+            return known
         return await self._before(lambda entry: entry.end_ordinal <= ordinal, exact)
 
     async def before_time(self, time_ms: int, *, exact: bool = True) -> Position:

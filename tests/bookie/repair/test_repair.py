@@ -18,6 +18,7 @@ from ledger.repair.roster import Roster
 from metadata.paths import LEDGERS
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import UnclaimedLedgers
+from serverlib.background_work import BackgroundWork
 from tests.bookie.harness import harness, request
 from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, written
@@ -44,7 +45,7 @@ async def in_limbo(bookie, parts):
     states = bookie.storage.states
     await states.enter_limbo("lost")
     await states.bound_limbo(await parts.records.allocate())
-    return states, LimboRepair("a", states, parts)
+    return states, LimboRepair("a", states, parts, BackgroundWork(parts.clock))
 
 
 async def test_only_bookies_that_can_repair_are_elected(parts):
@@ -61,7 +62,7 @@ async def test_an_audit_removes_the_folder_of_deleted_ledgers(world, parts):
     await parts.records.delete(old.ledger_id)
 
     for name in "abc":
-        await Auditor(name, parts, RepairStatus()).run_once()
+        await Auditor(name, parts, RepairStatus(), BackgroundWork(parts.clock)).run_once()
 
     assert await world.session.children(LEDGERS) == ["0000000001"]
 
@@ -121,7 +122,10 @@ async def test_an_audit_restores_what_a_running_bookie_missed_before_the_close(
     await world.store.recover(ledger.ledger_id)
 
     await Auditor(
-        auditor_of(ledger.ledger_id, parts.roster.now()), parts, RepairStatus()
+        auditor_of(ledger.ledger_id, parts.roster.now()),
+        parts,
+        RepairStatus(),
+        BackgroundWork(parts.clock),
     ).run_once()
 
     assert len(entries_on(world, "a", ledger)) == 10

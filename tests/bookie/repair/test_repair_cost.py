@@ -12,6 +12,7 @@ from metadata.ledgers import Fragment
 from metadata.polled_nodes import PolledFolders
 from metadata.records import encode_record
 from metadata.restorations import Restorations
+from serverlib.background_work import BackgroundWork
 from tests.bookie.harness import harness
 from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
@@ -35,7 +36,7 @@ def audit(world, parts, monkeypatch):
     monkeypatch.setattr("bookie.repair.auditor.REREAD_PER_AUDIT", 0)
     monkeypatch.setattr("bookie.repair.auditor.auditor_of", lambda *_: "a")
     status = RepairStatus()
-    auditor = Auditor("a", parts, status, PolledFolders(world.session))
+    auditor = Auditor("a", parts, status, BackgroundWork(parts.clock), PolledFolders(world.session))
 
     async def run():
         await parts.clock.sleep(parts.limits.audit_interval_s)

@@ -16,6 +16,7 @@ from ledger.wire import Status
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration
 from server.tools.health import health
+from serverlib.background_work import BackgroundWork
 from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, written
 from tests.support.waiting import eventually
@@ -45,7 +46,7 @@ async def test_the_audit_reports_and_moves_closed_and_open_ledgers(world, monkey
     ledgers = [await written(world), await written(world, close=False)]
     parts = await add_bookie(world, racks="1112")
     status = RepairStatus()
-    auditor = Auditor("a", parts, status)
+    auditor = Auditor("a", parts, status, BackgroundWork(parts.clock))
 
     await auditor.run_once()
     assert (status.misplaced_ledgers, status.under_replicated_ledgers) == (1, 0)

@@ -8,10 +8,13 @@ import itertools
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
+from types import SimpleNamespace
 from typing import Any
 
+import kazoo.exceptions
 import pytest
 from kazoo.client import KazooClient
+from kazoo.handlers.threading import AsyncResult
 
 from magnetar.errors import AlreadyExists, BadVersion, ConnectionFailed, ConnectionLoss, NotFound
 from magnetar.ids import BookieId, LedgerId
@@ -205,20 +208,57 @@ async def test_nobody_there_is_said() -> None:
         await ZooKeeperStore.connect("127.0.0.1:1", "/x", 0.2)
 
 
-async def test_absence_is_checked_twice(store: ZooKeeperStore) -> None:
-    synced: list[str] = []
-    sync = store._client.sync_async
+def recorded_requests(store: ZooKeeperStore) -> list[tuple[str, int]]:
+    """Record each request, with the number of those that wait for a response at that time."""
+    requests = []
+    send = store._requests.send
 
-    def recording_sync(path: str) -> object:
-        synced.append(path)
-        return sync(path)
+    def recording(request):
+        requests.append((type(request).__name__, store._window._outstanding))
+        return send(request)
 
-    store._client.sync_async = recording_sync
+    store._heartbeat_task.cancel()
+    store._requests.send = recording
+    return requests
+
+
+@pytest.mark.parametrize(
+    ("path", "expected"),
+    [("/absent", ["GetData", "Sync", "GetData"]), (paths.RESTORATIONS, ["Sync", "GetData"])],
+)
+async def test_absence_is_read_after_a_sync_that_is_not_awaited(
+    store: ZooKeeperStore, path, expected
+) -> None:
+    requests = recorded_requests(store)
 
     with pytest.raises(NotFound):
+        await store.get(path)
+
+    assert [name for name, _ in requests] == expected
+    assert requests[-1][1] == requests[-2][1] + 1
+
+
+async def test_a_failed_sync_proves_no_absence(store: ZooKeeperStore) -> None:
+    def failed_sync():
+        result = AsyncResult(store._client.handler)
+        result.set_exception(kazoo.exceptions.ConnectionLoss())
+        return SimpleNamespace(rawlink=lambda callback: callback(result))
+
+    store._requests.sync = failed_sync
+
+    with pytest.raises(ConnectionLoss):
         await store.get("/absent")
 
-    assert synced == [store.chroot]
+
+async def test_missing_ancestors_are_created_in_one_round_trip(store: ZooKeeperStore) -> None:
+    await store.create("/a", b"kept")
+    requests = recorded_requests(store)
+
+    await store.create("/a/b/c/d", b"value")
+
+    assert requests[-1][1] - requests[1][1] == 3
+    assert (await store.get("/a")).value == b"kept"
+    assert (await store.get("/a/b/c/d")).value == b"value"
 
 
 async def test_concurrent_reads_share_requests_and_none_is_stale(store: ZooKeeperStore) -> None:

@@ -161,31 +161,21 @@ async def test_an_ended_registration_is_read_only_once():
         assert reads == ["dead", "dead"]
 
 
-async def test_maintenance_waits_while_many_topics_load_but_not_forever(monkeypatch):
-    monkeypatch.setattr("broker.cluster.maintenance.MAX_POSTPONED_S", 3)
+async def test_only_many_loads_postpone_background_work(monkeypatch):
     monkeypatch.setattr("broker.cluster.ownership.topic_registry.MANY_LOADS", 2)
-    monkeypatch.setattr("broker.cluster.ownership.topic_registry.MANY_LOADS_LINGER_S", 3_600)
     async with world() as made:
-        node, pauses = await made.broker(), []
-        registry, maintenance = node.broker.registry, node.broker.parts.maintenance
+        node = await made.broker()
+        background = node.broker.parts.background
         await node.topic()
-        assert not registry.is_loading_many()
+        await asyncio.wait_for(background.wait_for_loads(max_wait_s=3_600), 30)
         await asyncio.gather(*(node.topic(f"{TOPIC}-{number}") for number in range(4)))
 
-        async def sleep(seconds):
-            pauses.append(seconds)
-            await asyncio.sleep(0)
+        waiting = asyncio.create_task(background.wait_for_loads(max_wait_s=3_600))
+        await asyncio.sleep(0)
 
-        def maintain(_topic):
-            raise StopAsyncIteration
-
-        clock = SimpleNamespace(sleep=sleep, monotonic_s=float, wall_ms=int)
-        monkeypatch.setattr(maintenance, "_clock", clock)
-        monkeypatch.setattr(maintenance, "_maintain_soon", maintain)
-        with pytest.raises(StopAsyncIteration):
-            await maintenance._maintain_forever()
-
-        assert pauses == [node.broker.settings.limits.maintenance_interval_s, 1, 1, 1]
+        assert not waiting.done()
+        node.clock.ahead_s += 10
+        await waiting
 
 
 @pytest.mark.parametrize("probe_timeout_s", [0.3, 2])
