@@ -3,6 +3,7 @@
 - `handling`: the client's methods for handlers and requests.
 - `listeners`: starts and stops all handlers of a client.
 - `listener`: runs one handler on one subscription.
+- `adaptive_prefetch`, `handler_speed`: fit a shared subscription's prefetch to the handler's speed.
 - `key_queues`: keeps messages with the same key in order.
 - `sigterm`: stops the handlers gracefully on SIGTERM.
 - `requests`: sends requests and replies.

@@ -263,5 +263,5 @@ class Handling:
 
     def _all_listeners(self) -> Listeners:
         if self._listeners is None:
-            self._listeners = Listeners(self.subscribe)
+            self._listeners = Listeners(self.subscribe, self._connections.clock)
         return self._listeners

@@ -14,6 +14,7 @@ from typing import Any
 from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EndOfTopic, MagnetarError
+from magnetar.handlers.adaptive_prefetch import AdaptivePrefetch
 from magnetar.handlers.key_queues import KeyQueues
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
@@ -65,6 +66,8 @@ class Listener:
         keeps_order: Whether messages with the same key are handled one after the other.
         holds_keys: Whether later messages with a failed message's key wait for its redelivery.
         stop_timeout_s: How long running handlers may take to finish when the listener stops.
+        max_deliveries: The limit of the listener's dead-letter policy, for the log, or 0.
+        speed_clock: If given, the listener prefetches only what it will handle soon by this clock.
         expiry_clock: If given, messages that have expired by this clock go back to the broker.
     """
 
@@ -78,10 +81,15 @@ class Listener:
         keeps_order: bool,
         holds_keys: bool,
         stop_timeout_s: float,
+        max_deliveries: int = 0,
+        speed_clock: Clock | None = None,
         expiry_clock: Clock | None = None,
     ) -> None:
         self.name = name
-        self._subscribe = subscribe
+        self._open_consumer = subscribe
+        self._max_deliveries = max_deliveries
+        self._speed_clock = speed_clock
+        self._prefetch: AdaptivePrefetch | None = None
         self._handler = handler
         self._concurrency = concurrency
         self._holds_keys = holds_keys
@@ -143,6 +151,14 @@ class Listener:
             self._fetch(self._consumer), name=f"magnetar listener {self.name}"
         )
         self._fetching.add_done_callback(self._log_error)
+
+    async def _subscribe(self) -> Consumer:
+        consumer = await self._open_consumer()
+        if self._speed_clock is not None:
+            self._prefetch = AdaptivePrefetch(
+                consumer, concurrency=self._concurrency, clock=self._speed_clock
+            )
+        return consumer
 
     async def finished(self) -> None:
         """Wait until the listener is stopped or its topic ends.
@@ -206,6 +222,8 @@ class Listener:
     async def _end_handlers(self, consumer: Consumer) -> None:
         with suppress(MagnetarError):
             consumer.pause()
+        if self._prefetch is not None:
+            self._prefetch.stop()
         if self._running:
             await asyncio.wait(self._running, timeout=self._stop_timeout_s)
         for task, call in self._running.items():
@@ -288,6 +306,8 @@ class Listener:
             )
             self._running[task] = call
             task.add_done_callback(self._done, context=context)
+            if self._prefetch is not None:
+                self._prefetch.call_began()
 
     async def _handle(self, call: _Call) -> None:
         assert self._consumer is not None
@@ -310,6 +330,8 @@ class Listener:
         if call is None:
             _log.warning("%s: a cancelled handler ended late", self.name)
             return
+        if self._prefetch is not None:
+            self._prefetch.call_ended()
         if task.cancelled() and call.interrupted:
             self._interrupted.append(call.message)
             return
@@ -319,7 +341,11 @@ class Listener:
         elif (error := task.exception()) is not None:
             failure = failure_text(error)
             _log.warning(
-                "%s: the handler of %s failed", self.name, call.message.message_id, exc_info=error
+                "%s: the handler of %s failed in %s",
+                self.name,
+                call.message.message_id,
+                _attempt_text(call.message.redelivery_count + 1, self._max_deliveries),
+                exc_info=error,
             )
         else:
             failure = None
@@ -356,6 +382,17 @@ class Listener:
     def _acknowledge(self, consumer: Consumer, message: Message) -> None:
         self.handled += 1
         self._last_acknowledgement = consumer.acknowledge(message)
+
+
+def _attempt_text(attempt: int, max_deliveries: int) -> str:
+    if attempt > max_deliveries:  # there is no limit, or a policy has raised it
+        return f"attempt {attempt}"
+    if attempt < max_deliveries:
+        return f"attempt {attempt} of {max_deliveries}"
+    return (
+        f"attempt {attempt} of {max_deliveries}; the message becomes a dead letter, unless the"
+        " policy dead_letter_policies allows more"
+    )
 
 
 def failure_text(error: BaseException) -> str:

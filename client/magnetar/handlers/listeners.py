@@ -25,7 +25,8 @@ Subscribe = Callable[..., Coroutine[Any, Any, Consumer]]
 class Listeners:
     """The listeners of one client. Each listener runs one message handler on one subscription."""
 
-    def __init__(self, subscribe: Subscribe) -> None:
+    def __init__(self, subscribe: Subscribe, clock: Clock) -> None:
+        self._clock = clock
         self._subscribe = subscribe
         self._bound: list[Listener] = []
         self._changing = asyncio.Lock()
@@ -74,6 +75,8 @@ class Listeners:
             finally:
                 NEXT_IS_PAUSED.reset(token)
 
+        is_unordered = consumer_type is ConsumerType.Shared and not holds_keys
+        adapts_prefetch = is_unordered and options.get("receiver_queue_size") is None
         what = options.get("pattern") if topics is None else topics
         listener = kind(
             f"{what} ({subscription})",
@@ -83,6 +86,8 @@ class Listeners:
             keeps_order=consumer_type is not ConsumerType.Shared,
             holds_keys=holds_keys,
             stop_timeout_s=stop_timeout_s,
+            max_deliveries=getattr(options.get("dead_letter_policy"), "max_deliveries", 0),
+            speed_clock=self._clock if adapts_prefetch else None,
             expiry_clock=expiry_clock,
         )
         self._bound.append(listener)

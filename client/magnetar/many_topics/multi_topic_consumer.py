@@ -70,8 +70,10 @@ class MultiTopicConsumer(Consumer):
         self._merged = self._members.merged
         self.poison_guard = self._merged.poison_guard = PoisonGuard(connections.clock)
         self._offer = Offer()
+        self._limiter: PrefetchLimiter | None = None
+        self._prefetch_limit: int | None = None
         if options.is_shared and options.window is not None:
-            limiter = PrefetchLimiter(options.window, self._members.links)
+            limiter = self._limiter = PrefetchLimiter(options.window, self._members.links)
             self._merged.on_arrival, self._merged.on_taken = limiter.arrived, limiter.taken
         self._ledgers: dict[int, str] = {}
         self._last_ledger_id = -1
@@ -92,6 +94,8 @@ class MultiTopicConsumer(Consumer):
         one = topic_consumer(self._connections, name, options)
         one.share_poison_guard(self.poison_guard)
         one._offer = self._offer
+        if self._prefetch_limit is not None:
+            one._limit_prefetch(self._share_of(self._prefetch_limit))
         return one
 
     def _joined(self, one: TopicConsumer) -> None:
@@ -205,6 +209,28 @@ class MultiTopicConsumer(Consumer):
     def _start_handling(self, message: Message) -> Message | None:
         owner = self._members.links.get(message.topic_name)
         return None if owner is None else owner._start_handling(message)
+
+    def _limit_prefetch(self, messages: int) -> None:
+        self._prefetch_limit = messages
+        share = self._share_of(messages)
+        for one in self._members.links.values():
+            one._limit_prefetch(share)
+        if self._limiter is not None:
+            self._limiter.set_limit(messages)
+
+    def _share_of(self, messages: int) -> int:
+        """Return one topic's part of a listener's limit.
+
+        Few of the topics may have messages, so it is more than an equal part. The listener
+        gives the excess back if all have.
+        """
+        return max(min(2 * messages // max(len(self._members.links), 1), messages), 1)
+
+    def _give_back_above(self, messages: int) -> None:
+        links = self._members.links.values()
+        if sum(one.ready_messages for one in links) > messages:
+            for one in links:
+                one._give_back_above(0)
 
     def _make_offer(self) -> None:
         links, count = self._merged.next_turns(self._offer.max_messages)

@@ -30,6 +30,13 @@ class PrefetchLimiter:
         """Whether prefetching is suspended for any topic."""
         self._timer: asyncio.TimerHandle | None = None
 
+    def set_limit(self, max_messages: int) -> None:
+        self._max_messages = max_messages
+        if len(self._links) > max_messages and self._capacity <= 0:
+            self._hold_back_all()
+        else:
+            self.taken()
+
     def arrived(self, link: TopicConsumer) -> None:
         """Enforce the prefetch limit. Call this whenever a topic's consumer may have new
         messages.
@@ -42,9 +49,12 @@ class PrefetchLimiter:
         if capacity < 0:
             link.give_back_prefetched()
         if capacity <= 0:
-            self._held_back = True
-            for one in self._links.values():
-                one.hold_back(True)
+            self._hold_back_all()
+
+    def _hold_back_all(self) -> None:
+        self._held_back = True
+        for one in self._links.values():
+            one.hold_back(True)
 
     def taken(self) -> None:
         """Resume prefetching if the application has freed capacity by receiving messages."""

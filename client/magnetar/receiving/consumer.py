@@ -193,6 +193,15 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._timeouts.received((message,))
         return message
 
+    def _limit_prefetch(self, messages: int) -> None:
+        self._queue.limit_window(messages)
+        if self._queue.permits_due:
+            self._wake()
+
+    def _give_back_above(self, messages: int) -> None:
+        if self._queue.count > messages:
+            self._give_back_queued()
+
     def _make_offer(self) -> None:
         self._offer.make([(self.peek(self._offer.max_messages), self.take)])
 

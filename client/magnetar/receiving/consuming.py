@@ -174,6 +174,14 @@ class Consumer(Closable, Generic[Value]):
         """
 
     @abstractmethod
+    def _limit_prefetch(self, messages: int) -> None:
+        """Request no more messages than this ahead. Those that were requested still arrive."""
+
+    @abstractmethod
+    def _give_back_above(self, messages: int) -> None:
+        """Return the prefetched messages to the broker if there are more than this."""
+
+    @abstractmethod
     def _make_offer(self) -> None:
         """Offer the next messages to other threads, if receiving them needs no further work.
 

@@ -134,6 +134,8 @@ class ReceiveQueue:
         self._holds = holds
         self._window = fixed_window or FIRST_WINDOW
         self._queues = 1
+        self._shared_window = self._window
+        self._limit = MAX_PERMITS
         self._entries: deque[ReceivedEntry] = deque()
         self.refuse: Refuse | None = None
         self.chunks = ChunkedMessages()
@@ -400,10 +402,17 @@ class ReceiveQueue:
         messages.
         """
         if self._fixed_window is not None:
-            self._window = max(self._fixed_window // queues, min(min_window, self._fixed_window))
+            share = max(self._fixed_window // queues, min(min_window, self._fixed_window))
+            self._shared_window = share
+            self._window = min(share, self._limit)
         elif queues > self._queues:
             self._window = max(self._window * self._queues // queues, min_window)
         self._queues = queues
+
+    def limit_window(self, messages: int) -> None:
+        """Keep a fixed window at or below this number, which may be 0."""
+        self._limit = messages
+        self._window = min(self._shared_window, messages)
 
     def due_permits(self) -> int:
         """Return the number of flow permits to send to the broker now, and count them as granted.
@@ -421,7 +430,7 @@ class ReceiveQueue:
     @property
     def permits_due(self) -> bool:
         due = self._window - self._granted - self.count
-        return due * 4 >= self._window and not (self.paused or self.held_back)
+        return due * 4 >= self._window > 0 and not (self.paused or self.held_back)
 
     @property
     def full_at(self) -> int:
