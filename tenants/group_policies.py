@@ -1,4 +1,4 @@
-"""Reads the policies that have a value per consumer group of RocketMQ.
+"""Reads the policies that have a value per subscription, or per consumer group of RocketMQ.
 
 Such a policy is a list like `archive:latest,audit-*:earliest`. The first entry whose pattern
 matches the group applies. An entry without a pattern matches every group.
@@ -15,10 +15,13 @@ from functools import lru_cache
 from typing import Final, NamedTuple
 
 from magnetar.abridge import quoted
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, InvalidTopicName
+from magnetar.topic import TopicName
 
 ORDER: Final = "rocketmq_group_order"
 START: Final = "rocketmq_group_start"
+DEAD_LETTERS: Final = "dead_letter_policies"
+MAX_DELIVERIES: Final = 2**31 - 1
 MAX_CACHED: Final = 1_024
 
 
@@ -37,6 +40,20 @@ class Start(NamedTuple):
 
     is_latest: bool = False
     time_ms: int = 0
+
+
+class DeadLetterRule(NamedTuple):
+    """A `max_deliveries` of 0 means no limit. `topic` is a name within the namespace, or empty."""
+
+    max_deliveries: int
+    topic: str = ""
+
+
+@lru_cache(MAX_CACHED)
+def dead_letter_rule_of(policy: str, subscription: str) -> DeadLetterRule | None:
+    """Return a subscription's entry in a valid value of `dead_letter_policies`, if it has one."""
+    value = _value_for(policy, subscription)
+    return _dead_letter_rule(value) if value else None
 
 
 @lru_cache(MAX_CACHED)
@@ -103,10 +120,36 @@ def _start(value: str) -> Start:
     return Start(False, max(round(time.timestamp() * 1000), 0))
 
 
+def _dead_letter_rule(value: str) -> DeadLetterRule:
+    count, colon, topic = (part.strip() for part in value.partition(":"))
+    is_count = count.isascii() and count.isdecimal() and len(count) <= len(str(MAX_DELIVERIES))
+    if not is_count or int(count) > MAX_DELIVERIES:
+        raise InvalidArgument(
+            f"{quoted(count)} is not a number of deliveries; write SUBSCRIPTION:NUMBER or"
+            " SUBSCRIPTION:NUMBER:TOPIC, such as billing:5"
+        )
+    if colon and not _is_local_topic(topic):
+        raise InvalidArgument(
+            f"{quoted(topic)} cannot be a dead-letter topic; name a topic of the same namespace,"
+            " without its tenant and namespace"
+        )
+    return DeadLetterRule(int(count), topic)
+
+
+def _is_local_topic(name: str) -> bool:
+    with suppress(InvalidTopicName):
+        return "/" not in name and TopicName.parse(name).partition < 0
+    return False
+
+
 def _time(text: str) -> datetime | None:
     with suppress(ValueError):
         return datetime.fromisoformat(text)
     return None
 
 
-_PARSERS: Final[dict[str, Callable[[str], object]]] = {ORDER: _order, START: _start}
+_PARSERS: Final[dict[str, Callable[[str], object]]] = {
+    ORDER: _order,
+    START: _start,
+    DEAD_LETTERS: _dead_letter_rule,
+}

@@ -27,7 +27,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.quantity import unit_of
 from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
-from tenants.group_policies import START, check_group_policy
+from tenants.group_policies import DEAD_LETTERS, START, check_group_policy
 
 UNLIMITED: Final = -1
 """The value that means no limit, in the policies that support it."""
@@ -752,6 +752,12 @@ class TopicPolicies:
         "Where RocketMQ's consumer groups start in a topic that is new to them, such as"
         " `audit:2026-01-31T09:30Z,*:latest`. Other groups start at `earliest`.",
     )
+    dead_letter_policies: str = _setting(
+        PolicyGroup.DELIVERY,
+        "",
+        "The deliveries after which a subscription's messages become dead letters, and optionally"
+        " their topic, such as `billing:6,audit-*:3:failures`. It overrides consumers' options.",
+    )
 
     deduplication_is_set: bool = False
     """Whether `deduplication` is set at some level, and is not just the default."""
@@ -865,11 +871,12 @@ class TopicPolicies:
         discarded unread.
 
         An inherited message TTL is turned off, as are an inherited backlog quota that evicts
-        messages and an inherited start of groups. Inherited retention does not apply while the
+        messages, an inherited start of groups and inherited dead-letter policies.
+        Inherited retention does not apply while the
         topic has no subscription. Policies that are set on the topic itself still apply.
         """
         own = self.set_for_topic
-        lifted: dict[str, Any] = {"message_ttl_ms": 0, START: ""}
+        lifted: dict[str, Any] = {"message_ttl_ms": 0, START: "", DEAD_LETTERS: ""}
         if (
             self.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
             and "backlog_quota_policy" not in own

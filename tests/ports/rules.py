@@ -41,7 +41,7 @@ _NOT_PER_PORT = {
     "The owner applies it to stored messages, without a request of a client.": """
         retention_minutes retention_bytes compaction_threshold_bytes compaction_max_lag_ms
         compaction_min_lag_ms retention_deletes_compacted tombstone_retention_ms message_ttl_ms
-        dead_letter_expired compaction_dirty_percent expiry_suspended""",
+        dead_letter_expired compaction_dirty_percent expiry_suspended dead_letter_policies""",
     "It selects the broker that serves a topic.": """
         primary_brokers secondary_brokers anti_affinity_group""",
     "It concerns the traffic between clusters, and needs a second one.": """

@@ -23,7 +23,7 @@ HARMLESS = """
     max_subscriptions_per_topic max_topics_per_namespace replication_start
     replication_rate_messages replication_rate_bytes replicate_subscriptions active_cluster
     failover_pending priority_dispatch mqtt_joins_amq_topic kafka_delay_headers
-    kafka_replication_factor kafka_configs rocketmq_group_order
+    kafka_replication_factor kafka_configs rocketmq_group_order dead_letter_policies
 """
 EVICTS = "backlog_quota_policy=evict_oldest"
 DISCARDING = [

@@ -68,6 +68,7 @@ from magnetar.runtime.clock import Clock
 from metadata.levels import (
     ADMISSION_POLICIES,
     CLEARED_DELAYED,
+    DEAD_LETTER_POLICIES,
     MQTT_EXCHANGE,
     SUSPENDED_EXPIRY,
     TIMED_COMPACTION,
@@ -77,6 +78,7 @@ from serverlib.runtime.tls import TlsSettings
 from tenants.acls import AclAdministration
 from tenants.administration import TenantAdministration
 from tenants.clusters import ClusterAdministration
+from tenants.group_policies import DEAD_LETTERS
 from tenants.labels import LabelAdministration
 from tenants.members import ClusterMembers
 from tenants.pattern_permissions import PatternAdministration
@@ -286,6 +288,11 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
         raise NotSupported(
             "cannot set clear_backlog_drops_delayed during an upgrade, because older brokers would"
             " ignore it; try again ten minutes after all brokers were upgraded"
+        )
+    if DEAD_LETTERS in names and broker.parts.site.level() < DEAD_LETTER_POLICIES:
+        raise NotSupported(
+            f"cannot set {DEAD_LETTERS} during an upgrade, because older brokers would ignore it;"
+            " try again ten minutes after all brokers were upgraded"
         )
     admission = {
         "auto_create_subscriptions",

@@ -12,7 +12,6 @@ from broker.topic.forwarding.partitions import is_partition_of, planned
 from broker.topic.forwarding.topic_queues import TopicQueues
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.subscription_name import group_of
-from broker.topic.subscriptions.subscription_options import SubscriptionOptions
 from magnetar.dead_letter import (
     BEFORE,
     MAX_LEVELS,
@@ -38,13 +37,15 @@ dead-letter topics would create new dead-letter topics forever.
 class DeadLetterSource(QueueHost, Protocol):
     """The members of `Subscription` that `TopicDeadLetters` uses."""
 
-    options: SubscriptionOptions
     dead_lettered_messages: int
     """The number of messages dead-lettered since the topic was loaded."""
 
     @property
     def dead_letter_target(self) -> str:
         """The full name of the dead-letter topic, which can change over time."""
+
+    @property
+    def dead_letter_roles(self) -> tuple[str, ...]: ...
 
 
 class DeadLetterHost(Protocol):
@@ -242,7 +243,7 @@ def _renew_roles(queue: ForwardQueue, host: DeadLetterSource) -> None:
     topic.
     """
     if _belongs(queue.target, host.dead_letter_target):
-        queue.roles = host.options.roles
+        queue.roles = host.dead_letter_roles
 
 
 def _belongs(target: str, topic: str) -> bool:

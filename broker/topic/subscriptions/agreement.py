@@ -5,6 +5,8 @@ to reconnect. Otherwise the consumer's filter must match the stored filter, and 
 sets must match the stored options. A reconnecting consumer never changes the settings, and a FIFO
 consumer never changes an existing dead-letter policy. `group_members` has the exception to these
 rules.
+
+Consumers may differ in what the policy `dead_letter_policies` overrides.
 """
 
 from __future__ import annotations
@@ -19,6 +21,9 @@ from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
+from tenants.group_policies import DeadLetterRule
+
+_OF_DEAD_LETTERS = ("with max_deliveries", "with dead_letter_topic")
 
 
 def settings_of(request: OpenConsumer, topic: str) -> SubscriptionSettings:
@@ -82,8 +87,13 @@ def agreed_settings(
         wanted = replace(wanted, tags=current.tags, expression=current.expression)
     if wanted.hold_failed_keys == HoldFailedKeys.FIFO:
         wanted = with_existing_policy(wanted, current)
+    rule = subscription.dead_letter_rule
     if not subscription.in_use and joining is Joining.NEW:
-        return wanted
+        is_rolled_out = rule is not None and 0 < rule.max_deliveries == current.max_deliveries
+        # An old worker that restarts must not undo a rolling update.
+        return replace(wanted, max_deliveries=current.max_deliveries) if is_rolled_out else wanted
+    if rule is not None:
+        current, wanted = _under_rule(rule, current, wanted, joining)
     if joining is Joining.MOVED:
         if not subscription.in_use:
             return _with_omitted(wanted, current)
@@ -108,7 +118,29 @@ def agreed_settings(
     raise ConsumerBusy(
         f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
         " same settings as its other consumers"
+        + (", or set the policy dead_letter_policies" if has.startswith(_OF_DEAD_LETTERS) else "")
     )
+
+
+def _under_rule(
+    rule: DeadLetterRule,
+    current: SubscriptionSettings,
+    wanted: SubscriptionSettings,
+    joining: Joining,
+) -> tuple[SubscriptionSettings, SubscriptionSettings]:
+    """Return the current and the wanted settings, without a conflict in what the rule overrides.
+
+    What a new consumer has in common with the rule is stored, so that it stays when the rule goes.
+    """
+    is_new = joining is Joining.NEW
+    if is_new and wanted.max_deliveries == rule.max_deliveries:
+        current = replace(current, max_deliveries=rule.max_deliveries)
+    wanted = replace(wanted, max_deliveries=current.max_deliveries)
+    if rule.topic:
+        if is_new and wanted.dead_letter_topic == rule.topic:
+            current = replace(current, dead_letter_topic=rule.topic, roles=wanted.roles)
+        wanted = replace(wanted, dead_letter_topic=current.dead_letter_topic, roles=current.roles)
+    return current, wanted
 
 
 def with_existing_policy(

@@ -72,7 +72,11 @@ from broker.topic.subscriptions.positioning import Positioning
 from broker.topic.subscriptions.progress_writer import ProgressWriter
 from broker.topic.subscriptions.redelivering import Redelivering
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
-from broker.topic.subscriptions.subscription_options import SubscriptionOptions, failures_block_keys
+from broker.topic.subscriptions.subscription_options import (
+    SubscriptionOptions,
+    dead_letter_rule,
+    failures_block_keys,
+)
 from broker.topic.subscriptions.write_timer import WriteTimer
 from ledger.position import Position
 from magnetar.admin.topic_values import SkippedTag
@@ -90,6 +94,7 @@ from magnetar.topic import TopicName
 from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
+from tenants.group_policies import DeadLetterRule
 from tenants.policies import TopicPolicies
 
 SettingsRecord = (
@@ -382,11 +387,27 @@ class Subscription:
     @property
     def max_deliveries(self) -> int:
         """Number of deliveries before a message is dead-lettered, or 0 for no limit."""
-        return (self.overrides or self.options).max_deliveries
+        return (self.overrides or self.dead_letter_rule or self.options).max_deliveries
+
+    @property
+    def dead_letter_rule(self) -> DeadLetterRule | None:
+        """What the topic's policies put in place of the consumers' dead-letter policy, if any."""
+        policy = self._host.policies.dead_letter_policies
+        if not policy or not self.durable or self.is_queue or self.reads_compacted:
+            return None
+        return dead_letter_rule(policy, self.topic_name, self.name)
+
+    @property
+    def dead_letter_roles(self) -> tuple[str, ...]:
+        """The roles that publish the dead letters. Without any, the broker does that itself."""
+        rule = self.dead_letter_rule
+        return () if rule is not None and rule.topic else self.options.roles
 
     @property
     def dead_letter_target(self) -> str:
         """The full name of the dead-letter topic."""
+        if (rule := self.dead_letter_rule) is not None and rule.topic:
+            return rule.topic
         if self.options.dead_letter_topic:
             return TopicName.parse(self.options.dead_letter_topic).full
         return default_dead_letter_topic(self.topic_name, group_of(self.name))
@@ -446,6 +467,8 @@ class Subscription:
         if self.mode_for(self.kind).prioritized != self.dispatcher.mode.prioritized:
             for consumer in list(self.consumers):
                 self.disconnect(consumer, ConnectionFailed("the policy priority_dispatch changed"))
+        if self.dead_letter_rule is not None:
+            self._host.dead_letter_topic_changed()
         self.backlog_expiry.changed()
         self.dispatcher.follow_policies()
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from broker.api.requests import HoldFailedKeys, SubscriptionKind
 from broker.topic.state.state_records import OptionsSet, PropertiesSet, StateRecord
+from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.topic import TopicName
+from tenants.group_policies import DeadLetterRule, dead_letter_rule_of
 
 
 def dead_letter_name(topic: str) -> TopicName:
@@ -21,6 +23,16 @@ def dead_letter_name(topic: str) -> TopicName:
     if not name.persistent:
         raise InvalidArgument(f"the dead-letter topic must be persistent, got {name.full}")
     return name
+
+
+def dead_letter_rule(policy: str, topic: str, subscription: str) -> DeadLetterRule | None:
+    """Return what the policy `dead_letter_policies` says of a subscription, with a full name."""
+    rule = dead_letter_rule_of(policy, group_of(subscription))
+    if rule is None or not rule.topic:
+        return rule
+    source = TopicName.parse(topic).base
+    target = TopicName(True, source.tenant, source.namespace, rule.topic)
+    return None if target == source else rule._replace(topic=target.full)
 
 
 def failures_block_keys(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:

@@ -45,7 +45,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
         filter=subscription.filter.expression,
         tags=subscription.filter.tags,
         hold_failed_keys=failures_block_keys(options.hold, subscription.kind),
-        max_deliveries=options.max_deliveries,
+        max_deliveries=(subscription.dead_letter_rule or options).max_deliveries,
         dead_letter_topic=subscription.dead_letter_target if subscription.name else "",
         consumers=tuple(
             ConsumerSnapshot(

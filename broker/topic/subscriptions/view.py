@@ -15,6 +15,7 @@ from broker.topic.state.state_records import StateRecord
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from metadata.subscriptions import SubscriptionSettings
+from tenants.group_policies import DeadLetterRule
 
 
 class SubscriptionView(DispatchHost, Protocol):
@@ -42,6 +43,9 @@ class SubscriptionView(DispatchHost, Protocol):
 
     @property
     def dead_letter_target(self) -> str: ...
+
+    @property
+    def dead_letter_rule(self) -> DeadLetterRule | None: ...
 
     @property
     def state_problem(self) -> str | None: ...

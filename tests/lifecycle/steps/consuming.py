@@ -8,7 +8,15 @@ from magnetar import Message
 from tests.lifecycle.checks import check_backlog, check_dead_letters
 from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
 from tests.lifecycle.steps.registry import open_subscriptions, step, subscriptions, topics
-from tests.lifecycle.verdict import LOST, MANUAL, Violation, attempts, listed, require
+from tests.lifecycle.verdict import (
+    LOST,
+    MANUAL,
+    Violation,
+    attempts,
+    listed,
+    require,
+    require_eventually,
+)
 from tests.lifecycle.workers import Puller, Worker
 from tests.lifecycle.world import SHARING_TYPES, SUBSCRIPTIONS, World, full, number_of
 
@@ -76,6 +84,35 @@ async def change_options(world: World, subscription: Subscription) -> None:
     """Stop all workers and start one with other options, as a new deployment does."""
     await world.leave(world.workers_of(subscription))
     await world.join(subscription.topic, subscription.name, world.draw_options())
+
+
+@step(1.5, lambda world: [one for one in _shared(world) if one.name != BY_PATTERN])
+async def roll_out_dead_letter_policy(world: World, subscription: Subscription) -> None:
+    """Change the limit of deliveries by a policy, and replace the workers while they run."""
+    old = await world.ensure_workers(subscription)
+    options = replace(subscription.options, max_deliveries=world.random.choice((2, 3, 4)))
+    topic = full(subscription.topic)
+    world.note(f"max_deliveries {options.max_deliveries}")
+
+    async def applies() -> bool:
+        whole = await world.admin.topics.stats(topic)
+        return all(
+            one.max_deliveries == options.max_deliveries
+            for part in whole.partitions or [whole]
+            for one in part.subscriptions
+            if one.name == subscription.name
+        )
+
+    rule = f"{subscription.name}:{options.max_deliveries}"
+    await world.admin.policies.set({"dead_letter_policies": rule}, topic=topic)
+    await require_eventually(applies, f"{rule} applies to {topic}")
+    await world.join(subscription.topic, subscription.name, options)
+    if world.chance(0.5):
+        world.note("all reconnect")
+        await world.admin.topics.unload(topic)
+        await world.until_connected(world.workers_of(subscription))
+    await world.leave(old)
+    await world.admin.policies.set({"dead_letter_policies": None}, topic=topic)
 
 
 @step(5, subscriptions)
