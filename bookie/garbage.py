@@ -131,10 +131,10 @@ class GarbageCollector:
                 is_urgent=lambda: is_low or self._requests > 0 or self._storage.space.is_short
             )
             if full_scan:
-                ledgers = await self._storage.ledger_ids()
+                ledgers = await self._storage.ledger_ids(job)
             else:
                 await self._storage.indexer.write_waiting()
-                ledgers = await self._storage.files.usage.ledgers()
+                ledgers = await self._storage.files.usage.ledgers(job)
             lists = await self._by_list(ledgers, full_scan)
             deleted, complete = await self._delete_absent(lists, job)
             if full_scan:

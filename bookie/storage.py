@@ -60,7 +60,7 @@ from magnetar.errors import CorruptRecord, DiskFailure, StorageError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.runtime.disk import Disk
-from serverlib.background_work import BackgroundWork
+from serverlib.background_work import BackgroundWork, Job
 from serverlib.in_turns import in_turns
 
 _CHECKS_PER_LISTING: Final = 5
@@ -367,12 +367,13 @@ class BookieStorage:
         if current is not None:
             yield entry_ids, current
 
-    async def ledger_ids(self) -> list[LedgerId]:
+    async def ledger_ids(self, job: Job | None = None) -> list[LedgerId]:
         """Return the sorted ids of the undeleted ledgers that have entries or a state here."""
-        found = set(await self.files.usage.ledgers())
+        found = set(await self.files.usage.ledgers(job))
         found |= {ledger.ledger_id for ledger in self._table if ledger.known}
         deleted: set[LedgerId] = set()
-        async for ledger_id, stored in in_turns(self.index.states()):
+        each = in_turns if job is None else job.each
+        async for ledger_id, stored in each(self.index.states()):
             (deleted if LedgerState.decode(stored).deleted else found).add(ledger_id)
         deleted |= {ledger.ledger_id for ledger in self._table if ledger.deleted}
         return sorted(found - deleted)

@@ -14,6 +14,7 @@ from bookie.index import Index, IndexBatch
 from bookie.record import FileId
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
+from serverlib.background_work import Job
 from serverlib.in_turns import ITEMS_PER_TURN, in_turns
 
 MAX_CACHED_COUNTERS: Final = 16_384
@@ -50,10 +51,11 @@ class Usage:
             await self._index.prefetch_ledger(ledger_id)
             yield ledger_id
 
-    async def ledgers(self) -> list[LedgerId]:
+    async def ledgers(self, job: Job | None = None) -> list[LedgerId]:
         """Return the sorted ids of the ledgers with indexed entries. The first call loads them."""
         if not self._knows_all_ledgers:
-            async for ledger_id in in_turns(self._index.ledgers()):
+            each = in_turns if job is None else job.each
+            async for ledger_id in each(self._index.ledgers()):
                 self._ledgers.add(ledger_id)
                 await self._index.prefetch_ledger(ledger_id)  # the next one starts at its end
             self._knows_all_ledgers = True

@@ -31,6 +31,16 @@ class BookieClient(Protocol):
     async def add(self, bookie: BookieId, request: AddRequest) -> Status:
         """Add one entry and wait for its status."""
 
+    def read_nowait(
+        self, bookie: BookieId, request: ReadRequest, on_reply: Callable[[ReadReply], None]
+    ) -> None:
+        """Like `read`. `on_reply` is called once, and never before this call returns."""
+
+    def read_lac_nowait(
+        self, bookie: BookieId, request: ReadLacRequest, on_reply: Callable[[ReadLacReply], None]
+    ) -> None:
+        """Like `read_lac`, with a callback as in `read_nowait`."""
+
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
         """Read a range of entries. A wrong digest or a missing response gives UNKNOWN."""
 

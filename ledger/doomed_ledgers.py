@@ -28,7 +28,8 @@ def with_doomed(record: TopicRecord, ledger_ids: Iterable[LedgerId]) -> TopicRec
 
     The caller must already have removed the ledgers from the record's lists of ledgers in use.
     """
-    return replace(record, doomed_ledgers=(*record.doomed_ledgers, *ledger_ids))
+    doomed = (*record.doomed_ledgers, *ledger_ids)
+    return record if doomed == record.doomed_ledgers else replace(record, doomed_ledgers=doomed)
 
 
 async def delete_doomed(owned: OwnedTopic, ledgers: LedgerStore) -> bool:

@@ -77,23 +77,33 @@ class FramedBookieClient:
         self.add_nowait(bookie, request, partial(_settle, future))
         return await future
 
-    async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
+    def read_nowait(
+        self, bookie: BookieId, request: ReadRequest, on_reply: Callable[[ReadReply], None]
+    ) -> None:
         link = self._links.get(bookie) or self._open(bookie)
         if request.stripes is not None and not link.takes_filters:
             request = request.without_filter()
-        future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
         request_id = link.next_request_id()
-        link.submit_read(request_id, encode_read(request_id, request), partial(_settle, future))
+        frame = encode_read(request_id, request)
+        link.submit_read(request_id, frame, lambda reply: on_reply(_verified(request, reply)))
         self._schedule_sweep()
-        return _verified(request, await future)
+
+    def read_lac_nowait(
+        self, bookie: BookieId, request: ReadLacRequest, on_reply: Callable[[ReadLacReply], None]
+    ) -> None:
+        link = self._links.get(bookie) or self._open(bookie)
+        request_id = link.next_request_id()
+        link.submit_read_lac(request_id, encode_read_lac(request_id, request), on_reply)
+        self._schedule_sweep()
+
+    async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
+        future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
+        self.read_nowait(bookie, request, partial(_settle, future))
+        return await future
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
-        link = self._links.get(bookie) or self._open(bookie)
         future: asyncio.Future[ReadLacReply] = asyncio.get_running_loop().create_future()
-        request_id = link.next_request_id()
-        frame = encode_read_lac(request_id, request)
-        link.submit_read_lac(request_id, frame, partial(_settle, future))
-        self._schedule_sweep()
+        self.read_lac_nowait(bookie, request, partial(_settle, future))
         return await future
 
     def check_links(self) -> set[BookieId]:

@@ -570,7 +570,8 @@ class ManagedLog(LogPositions):
 
         def changed(record: TopicRecord) -> TopicRecord:
             record = self._with_learned(_with_ended(record, sizes, now_ms, last_append_ms))
-            record = replace(record, owner=owner, handed_over=handed)
+            if (owner, handed) != (record.owner, record.handed_over):
+                record = replace(record, owner=owner, handed_over=handed)
             return record if opened is None else _with_opened(record, opened)
 
         await self._owned.update(changed)

@@ -12,7 +12,6 @@ from ledger.health import BookieHealth
 from ledger.ledger_record import Conflict, LedgerRecords
 from ledger.placement import Placement
 from ledger.recovery import Aborted, Closed, Effects, LedgerRecovery, SendRead, SendReadLac
-from ledger.wire import Status
 from ledger.writer import SendAdd, WriteMetadata
 from magnetar.errors import LedgerError, RecoveryAborted
 from magnetar.ids import BookieId, LedgerId
@@ -43,7 +42,6 @@ class RecoveryAttempt:
         self._health = health
         self._placement = placement
         self._bookies_to_search = bookies_to_search
-        self._tasks: list[asyncio.Task[None]] = []
         self._events: asyncio.Queue[Callable[[], Effects]] = asyncio.Queue()
 
     async def run(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
@@ -65,21 +63,17 @@ class RecoveryAttempt:
             )
         core = LedgerRecovery(metadata, version, self._placement, usable, all_bookies)
         self._events.put_nowait(core.begin)
-        try:
-            while True:
-                event = await self._events.get()
-                for effect in event():
-                    if isinstance(effect, Closed):
-                        return effect.metadata, effect.version
-                    if isinstance(effect, Aborted):
-                        raise effect.error
-                    if isinstance(effect, WriteMetadata):
-                        await self._write(core, effect)
-                    else:
-                        self._send(core, effect)
-        finally:
-            for task in self._tasks:
-                task.cancel()
+        while True:
+            event = await self._events.get()
+            for effect in event():
+                if isinstance(effect, Closed):
+                    return effect.metadata, effect.version
+                if isinstance(effect, Aborted):
+                    raise effect.error
+                if isinstance(effect, WriteMetadata):
+                    await self._write(core, effect)
+                else:
+                    self._send(core, effect)
 
     async def _write(self, core: LedgerRecovery, effect: WriteMetadata) -> None:
         ends = effect.metadata.state is LedgerState.CLOSED
@@ -102,29 +96,19 @@ class RecoveryAttempt:
     def _send(self, core: LedgerRecovery, effect: SendReadLac | SendRead | SendAdd) -> None:
         if isinstance(effect, SendAdd):
             for slot, generation, bookie in effect.targets:
-                self._client.add_nowait(
-                    bookie,
-                    effect.request,
-                    partial(self._added, core, slot, generation, effect.request.entry_id),
+                on_reply = partial(
+                    self._replied, core.add_reply, slot, generation, effect.request.entry_id
                 )
+                self._client.add_nowait(bookie, effect.request, on_reply)
         elif isinstance(effect, SendRead):
-            self._tasks.append(asyncio.create_task(self._read(core, effect)))
+            on_reply = partial(self._replied, core.read_reply, effect.request.first_entry_id)
+            self._client.read_nowait(effect.bookie, effect.request, on_reply)
         else:
-            self._tasks.append(asyncio.create_task(self._read_lac(core, effect)))
+            on_reply = partial(self._replied, core.lac_reply, effect.slot)
+            self._client.read_lac_nowait(effect.bookie, effect.request, on_reply)
 
-    def _added(
-        self, core: LedgerRecovery, slot: int, generation: int, entry_id: int, status: Status
-    ) -> None:
-        self._events.put_nowait(partial(core.add_reply, slot, generation, entry_id, status))
-
-    async def _read(self, core: LedgerRecovery, effect: SendRead) -> None:
-        reply = await self._client.read(effect.bookie, effect.request)
-        first_entry = effect.request.first_entry_id
-        self._events.put_nowait(partial(core.read_reply, first_entry, reply))
-
-    async def _read_lac(self, core: LedgerRecovery, effect: SendReadLac) -> None:
-        reply = await self._client.read_lac(effect.bookie, effect.request)
-        self._events.put_nowait(partial(core.lac_reply, effect.slot, reply))
+    def _replied(self, handle: Callable[..., Effects], *arguments: object) -> None:
+        self._events.put_nowait(partial(handle, *arguments))
 
 
 def log_abort(ledger_id: LedgerId, error: LedgerError) -> None:

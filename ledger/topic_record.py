@@ -227,8 +227,9 @@ class OwnedTopic:
                 wanted = change(self.record)
                 if wanted == self.record:
                     return wanted
-                doomed = tuple(one for one in wanted.doomed_ledgers if one not in self.deleted)
-                wanted = replace(wanted, doomed_ledgers=doomed)
+                if self.deleted:
+                    doomed = tuple(one for one in wanted.doomed_ledgers if one not in self.deleted)
+                    wanted = replace(wanted, doomed_ledgers=doomed)
                 if wanted.handed_over is not None and wanted.owner == self.owner:
                     wanted = replace(wanted, handed_over=None)
                 self._unconfirmed = wanted

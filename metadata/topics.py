@@ -412,7 +412,7 @@ class TopicRepository:
             self._page_ledgers if may_add else None,
         )
         named = tuple(page.named for page in parts.pages)
-        value = encode_topic(replace(record, ledgers=parts.rest, pages=named))
+        value = encode_topic(replace(record, ledgers=parts.rest, pages=named) if named else record)
         names = {page.name for page in parts.pages}
         if names == {page.name for page in version.pages}:
             fresh = await self._nodes.put(record.name, value, version)

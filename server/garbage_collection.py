@@ -31,6 +31,8 @@ CHECK_INTERVAL_S: Final = 10.0
 MIN_GROWTH_BLOCKS: Final = 100_000
 GROWTH_BYTES: Final = 128 << 20
 """This much growth also starts a collection, because a small cycle can hold large messages."""
+MAX_POSTPONED_CHECKS: Final = 3
+"""A heap that grows fast is usually loading topics. Clients wait for that, and it is all alive."""
 MAX_BLOCKS: Final = 500_000
 """The largest heap that is collected in one pause."""
 OBJECTS_PER_TURN: Final = 5_000
@@ -85,9 +87,17 @@ class GarbageCollector:
                 return
 
     async def _collect_old_forever(self) -> None:
+        postponed = 0
         while True:
+            blocks = self._blocks()
             await asyncio.sleep(CHECK_INTERVAL_S)
-            await self.collect_if_grown()
+            is_growing = self._blocks() > blocks + MIN_GROWTH_BLOCKS
+            has_room = self._limit_bytes is None or 2 * resident_bytes() < self._limit_bytes
+            if is_growing and has_room and postponed < MAX_POSTPONED_CHECKS:
+                postponed += 1
+            else:
+                postponed = 0
+                await self.collect_if_grown()
 
     async def collect_if_grown(self) -> None:
         blocks = self._blocks()

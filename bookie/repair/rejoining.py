@@ -37,7 +37,8 @@ class Rejoining:
         session_id = self._parts.store.session_id
         if session_id != self._session_id and not self._storage.states.node_state.in_limbo:
             await self._storage.indexer.write_waiting()
-            self._worklist.replace(reversed(await self._storage.files.usage.ledgers()))
+            stored = await self._storage.files.usage.ledgers(self._storage.background.begin())
+            self._worklist.replace(reversed(stored))
             self._session_id = session_id
         await self._worklist.work()
 

@@ -154,10 +154,16 @@ class MemoryBookies:
         self.add_nowait(bookie, request, future.set_result)
         return await future
 
-    async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
+    def read_nowait(self, bookie, request, on_reply) -> None:
         self.reads.append((bookie, request))
+        self._reply(bookie, lambda target: target.read(request), on_reply)
+
+    def read_lac_nowait(self, bookie, request, on_reply) -> None:
+        self._reply(bookie, lambda target: target.read_lac(request), on_reply)
+
+    async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
         future: asyncio.Future[ReadReply] = asyncio.get_running_loop().create_future()
-        self._reply(bookie, lambda target: target.read(request), _setter(future))
+        self.read_nowait(bookie, request, _setter(future))
         return await future
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:

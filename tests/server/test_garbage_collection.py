@@ -150,3 +150,26 @@ def test_the_frequent_collections_leave_old_objects_alone() -> None:
         assert young() is None
         assert old() is not None
     """)
+
+
+def test_a_heap_that_grows_fast_is_collected_later_but_not_never() -> None:
+    run("""
+        garbage_collection.CHECK_INTERVAL_S = 0
+        collector = GarbageCollector()
+        collector._limit_bytes = None
+        checks = []
+
+        def blocks():
+            checks.append(None)
+            return len(checks) * 2 * garbage_collection.MIN_GROWTH_BLOCKS
+
+        async def collect():
+            raise StopAsyncIteration
+
+        collector._blocks = blocks
+        collector.collect_if_grown = collect
+        try:
+            asyncio.run(collector._collect_old_forever())
+        except StopAsyncIteration:
+            assert len(checks) == 2 * (garbage_collection.MAX_POSTPONED_CHECKS + 1)
+    """)

@@ -205,8 +205,26 @@ class RecordingClient:
         self._rare.add_done(self._host, bookie, request, status)
         return status
 
+    def read_nowait(self, bookie, request, on_reply) -> None:
+        def replied(reply: ReadReply) -> None:
+            on_reply(self._checked(bookie, request, reply))
+
+        self._inner.read_nowait(bookie, request, replied)
+
+    def read_lac_nowait(self, bookie, request, on_reply) -> None:
+        def replied(reply: ReadLacReply) -> None:
+            if request.fence:
+                self._rare.fence_done(bookie, request.ledger_id, reply)
+            on_reply(reply)
+
+        if request.fence:
+            self._rare.fence_sent(self._host, bookie, request.ledger_id)
+        self._inner.read_lac_nowait(bookie, request, replied)
+
     async def read(self, bookie: BookieId, request: ReadRequest) -> ReadReply:
-        reply = await self._inner.read(bookie, request)
+        return self._checked(bookie, request, await self._inner.read(bookie, request))
+
+    def _checked(self, bookie: BookieId, request: ReadRequest, reply: ReadReply) -> ReadReply:
         for entry in reply.entries:
             self._values.check(
                 f"{bookie} to {self._host}", request.ledger_id, entry.entry_id, entry.body
@@ -214,12 +232,8 @@ class RecordingClient:
         return reply
 
     async def read_lac(self, bookie: BookieId, request: ReadLacRequest) -> ReadLacReply:
-        if request.fence:
-            self._rare.fence_sent(self._host, bookie, request.ledger_id)
-        reply = await self._inner.read_lac(bookie, request)
-        if request.fence:
-            self._rare.fence_done(bookie, request.ledger_id, reply)
-        return reply
+        assert not request.fence, "recovery fences with `read_lac_nowait`"
+        return await self._inner.read_lac(bookie, request)
 
     async def close(self) -> None:
         await self._inner.close()
