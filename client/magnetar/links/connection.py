@@ -766,6 +766,9 @@ class Connections:
             except (LinkLost, OperationTimeout) as error:
                 failure = error
                 continue
+            except asyncio.CancelledError:  # the broker may keep responding and never finish
+                self.next_seed = seed + 1
+                raise
             self.next_seed = seed
             if reply.HasField("error"):
                 failure = to_exception(reply.error)

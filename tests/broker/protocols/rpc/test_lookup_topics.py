@@ -134,6 +134,17 @@ async def test_the_operation_timeout_ends_the_wait_for_a_broker_that_responds(se
             await client.create_producer(TOPIC)
 
 
+async def test_a_broker_that_responds_but_never_finishes_is_not_asked_first_again(monkeypatch):
+    monkeypatch.setattr("broker.protocols.rpc.lookup_service.WAITING_INTERVAL_S", 0.01)
+    async with world() as made, served(made) as stuck, served(made, "b2") as healthy:
+        await healthy.node.topic()
+        hold_lookups(stuck)
+        url = f"{stuck.url},{healthy.address}"
+
+        async with Client(url, operation_timeout_seconds=1) as client:
+            await eventually(lambda: client.create_producer(TOPIC), ignoring=(OperationTimeout,))
+
+
 @pytest.mark.extended
 async def test_the_opening_of_a_stream_waits_for_a_broker_that_responds(server, monkeypatch):
     monkeypatch.setattr("broker.protocols.rpc.multiplex_call.WAITING_INTERVAL_S", 0.05)
