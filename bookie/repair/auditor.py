@@ -132,9 +132,10 @@ class Auditor:
     async def _plan_moves(self) -> None:
         roster = self._parts.roster.now()
         is_misplaced = cache(partial(Layout.is_misplaced, roster=roster))
+        job = self._background.begin(is_urgent=self._is_outdated)
         misplaced = {
             ledger_id: None
-            async for ledger_id, finding in self._background.begin().each(self._findings.items())
+            async for ledger_id, finding in job.each(self._findings.items())
             if is_misplaced(finding.layout)
         }
         if misplaced.keys() != set(self._moves.remaining):  # otherwise the backoff continues
@@ -161,7 +162,9 @@ class Auditor:
         roster = self._roster()
         known = await self._parts.bookies.known()
         replaced = frozenset(filter(roster.needs_replacement, known))
-        job = self._background.begin(is_urgent=lambda: bool(replaced))
+        job = self._background.begin(
+            is_urgent=lambda: any(map(self._parts.roster.now().needs_replacement, known))
+        )
         share = await self._share(roster, job)
         self._is_restoring = await unfinished_restore(self._parts.store) is not None
         restored_below = (await Restorations(self._parts.store).read()).end

@@ -1,5 +1,6 @@
 """Repair reads what has changed, and still finds every missing copy."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
@@ -7,6 +8,7 @@ import pytest
 from bookie.repair.auditor import Auditor
 from bookie.repair.rejoining import Rejoining
 from bookie.repair.status import RepairStatus
+from magnetar.runtime.clock import SystemClock
 from metadata import paths
 from metadata.ledgers import Fragment
 from metadata.polled_nodes import PolledFolders
@@ -17,6 +19,7 @@ from tests.bookie.harness import harness
 from tests.ledger.cluster import cluster
 from tests.ledger.repairing import entries_on, repair_parts, take_down, written
 from tests.metadata.recorded_reads import record_reads
+from tests.support.waiting import eventually
 
 
 @pytest.fixture
@@ -114,6 +117,39 @@ async def test_a_copy_that_another_process_moved_to_a_lost_bookie_is_replaced(wo
     await audit()
 
     assert (await parts.records.get(ledger.ledger_id))[0].bookies == {"a", "b"}
+
+
+@pytest.mark.parametrize("stage", ["_plan", "_plan_moves"])
+async def test_a_lost_bookie_does_not_wait_for_routine_planning(world, parts, monkeypatch, stage):
+    monkeypatch.setattr("bookie.repair.auditor.auditor_of", lambda *_: "a")
+    monkeypatch.setattr("serverlib.background_work.ITEMS_PER_TURN", 1)
+    ledger = replace(await written(world), ensemble_size=2, write_quorum=2, wanted_write_quorum=2)
+    await change(parts, ledger, fragments=(Fragment(0, ("a", "c")),))
+    background = BackgroundWork(SystemClock())
+    auditor = Auditor("a", parts, RepairStatus(), background)
+    plan = getattr(auditor, stage)
+    is_planning = asyncio.Event()
+
+    async def plan_without_budget():
+        background._spent_s += 3_600
+        is_planning.set()
+        await plan()
+
+    async def audit_twice():
+        for _ in range(2):
+            await auditor.run_once()
+
+    async def holders():
+        return (await parts.records.get(ledger.ledger_id))[0].bookies
+
+    setattr(auditor, stage, plan_without_budget)
+    async with asyncio.TaskGroup() as group:
+        auditing = group.create_task(audit_twice())
+        await is_planning.wait()
+        await take_down(world, parts, "c")
+
+        await eventually(holders, {"a", "b"})
+        auditing.cancel()
 
 
 async def test_restored_metadata_are_audited_again(world, parts, audit):
