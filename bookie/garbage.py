@@ -126,9 +126,8 @@ class GarbageCollector:
 
     async def _collect(self, *, full_scan: bool) -> GarbageResult:
         async with self._lock:
-            is_low = self._compactor.is_space_low()
             job = self._storage.background.begin(
-                is_urgent=lambda: is_low or self._requests > 0 or self._storage.space.is_short
+                is_urgent=lambda: self._requests > 0 or self._compactor.is_space_low()
             )
             if full_scan:
                 ledgers = await self._storage.ledger_ids(job)

@@ -65,6 +65,24 @@ async def test_R19_a_ledger_goes_when_it_was_absent_twice_well_apart() -> None:
             assert (await garbage.collect()).deleted_ledgers == deleted, since_s
 
 
+async def test_a_round_stops_giving_way_before_the_disk_is_full() -> None:
+    async with harness(SMALL_FILES) as it:
+        await two_ledgers(it, entries=200)
+        garbage = collector(it, Metadata(2))
+        it.storage.background._spent_s = spent_s = 3_600
+        async with asyncio.TaskGroup() as group:
+            routine = group.create_task(garbage._collect(full_scan=True))
+            await eventually(lambda: it.storage.background._spent_s > spent_s)
+
+            used_bytes = it.storage.files.total_bytes()
+            it.disk.capacity_bytes = used_bytes + used_bytes // 2
+            it.storage.space.check()
+            assert not it.storage.space.is_short
+
+            await eventually(routine.done)
+        assert routine.result().deleted_ledgers == 1
+
+
 async def test_R19_only_provably_absent_ledgers_are_deleted() -> None:
     async with harness() as it:
         await two_ledgers(it)
