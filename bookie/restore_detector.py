@@ -17,6 +17,7 @@ last mark therefore goes unnoticed.
 from __future__ import annotations
 
 import logging
+from collections import deque
 from dataclasses import replace
 from typing import Final
 
@@ -30,7 +31,7 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.disk import Disk
 from metadata.bookie_marks import BookieMark, BookieMarks, decode_mark, encode_mark
 from metadata.ledgers import LedgerRepository
-from metadata.restorations import Restorations
+from metadata.restorations import RECENT_IDS_S, Restorations
 from metadata.store import MetadataStore
 
 REPORTED_MARK_NAME: Final = "told.json"
@@ -70,6 +71,8 @@ class RestoreDetector:
         self._reported = self._saved = _NO_MARK
         self._reports_since_save = 0
         self._reported_status = _NO_MARK.status
+        self._counters: deque[tuple[float, int]] = deque()
+        """The recent values of the next ledger id, each with the time when it was first seen."""
         self.address = ""
         """The bookie's address, once it listens. It is reported with the mark."""
 
@@ -82,6 +85,10 @@ class RestoreDetector:
         self._reported = self._saved = _read(self._disk)
         recorded = await self._marks.read() or _NO_MARK
         newest = max(recorded, self._reported)
+        is_new = recorded is _NO_MARK
+        self._earlier_counter(
+            await self._ledgers.next_id() if is_new else recorded.first_recent_ledger
+        )
         return LogPosition(FileId(newest.file), newest.offset) if newest.file else LOG_START
 
     async def disk_is_newer(self) -> bool:
@@ -119,7 +126,7 @@ class RestoreDetector:
             is_settled = await self._marks.is_current(recorded, next_ledger)
         else:
             raise ConnectionLoss("the metadata store keeps returning stale data")
-        first = min(next_ledger, recorded.next_ledger) if recorded is not None else next_ledger
+        first = next_ledger if recorded is None else min(next_ledger, recorded.first_recent_ledger)
         noted = await self._restorations.note(
             LedgerId(first), LedgerId(seen), self._clock.wall_ms()
         )
@@ -128,6 +135,7 @@ class RestoreDetector:
             " ledgers unclaimed`), and new ledger ids start at %d",
             noted.end,
         )
+        self._counters.clear()
         await self._write(noted.end)
         return noted.end
 
@@ -180,9 +188,27 @@ class RestoreDetector:
     async def _write(self, next_ledger: LedgerId) -> None:
         mark = BookieMark(*self._storage.log.durable, next_ledger)
         address, stored_bytes = self._status()
-        await self._marks.write(replace(mark, address=address, stored_bytes=stored_bytes))
+        earlier = self._earlier_counter(next_ledger)
+        await self._marks.write(
+            replace(
+                mark,
+                address=address,
+                stored_bytes=stored_bytes,
+                earlier_next_ledger=earlier if earlier < next_ledger else None,
+            )
+        )
         self._reported = mark
         self._reported_status = (address, stored_bytes)
+
+    def _earlier_counter(self, next_ledger: int) -> int:
+        """Note the next ledger id, and return what it was at least `RECENT_IDS_S` ago."""
+        counters = self._counters
+        now_s = self._clock.monotonic_s()
+        if not counters or counters[-1][1] != next_ledger:
+            counters.append((now_s, next_ledger))
+        while len(counters) > 1 and counters[1][0] <= now_s - RECENT_IDS_S:
+            counters.popleft()
+        return counters[0][1]
 
     def _status(self) -> tuple[str, int]:
         return self.address, self._storage.live_bytes()

@@ -22,12 +22,18 @@ from magnetar.errors import ConnectionLoss, MetadataError, NotEnoughBookies
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerRepository
-from metadata.restorations import FIRST_CLOCK_ID, IDS_PER_MS, Restorations, RestorationsRecord
+from metadata.restorations import (
+    FIRST_CLOCK_ID,
+    IDS_PER_MS,
+    RECENT_IDS_S,
+    Restorations,
+    RestorationsRecord,
+)
 from metadata.store import SessionState
 
 _MAX_ATTEMPTS: Final = 10
-RESERVED_S: Final = 30.0
-"""A restore keeps the ledgers whose ids are newer than its backup (R19), so ids must not be old."""
+RESERVED_S: Final = RECENT_IDS_S / 2
+"""How long an id waits for its use. A restore would not keep a ledger with an older one (R19)."""
 
 
 class ReservedId(NamedTuple):

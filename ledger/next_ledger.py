@@ -15,9 +15,10 @@ from ledger.quorum import Quorums
 from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
+from metadata.restorations import RECENT_IDS_S
 
-KEPT_S: Final = 10.0
-"""How long the ledger waits for its use. A backup of the metadata should rarely have it."""
+KEPT_S: Final = RECENT_IDS_S / 3
+"""How long the ledger waits for its use. After a restore, an older one could not be adopted."""
 
 
 class LedgerPlan(NamedTuple):

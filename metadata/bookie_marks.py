@@ -41,6 +41,13 @@ class BookieMark:
     """The bookie's address. Operators need it when the registration is gone."""
     stored_bytes: int = field(default=0, compare=False)
     """The size of the bookie's undeleted entries. It is valid only with an address."""
+    earlier_next_ledger: int | None = field(default=None, compare=False)
+    """What `next_ledger` was `RECENT_IDS_S` earlier, if it was lower."""
+
+    @property
+    def first_recent_ledger(self) -> int:
+        """The lowest id that may have been allocated, but not used yet (R19)."""
+        return self.next_ledger if self.earlier_next_ledger is None else self.earlier_next_ledger
 
     @property
     def status(self) -> tuple[str, int]:
@@ -52,6 +59,8 @@ def encode_mark(mark: BookieMark) -> bytes:
     fields: dict[str, Json] = {"file": mark.file, "offset": mark.offset}
     if mark.next_ledger:
         fields["next_ledger"] = mark.next_ledger
+    if mark.earlier_next_ledger is not None:
+        fields["earlier_next_ledger"] = mark.earlier_next_ledger
     if mark.address:
         fields["address"] = mark.address
         fields["stored_bytes"] = mark.stored_bytes
@@ -64,12 +73,14 @@ def decode_mark(value: bytes) -> BookieMark:
     Raises InvalidFrame if it is malformed, and NotSupported if its format is newer.
     """
     reader = RecordReader("bookie mark", value)
+    earlier = reader.number("earlier_next_ledger", -1)
     return BookieMark(
         reader.number("file"),
         reader.number("offset"),
         reader.number("next_ledger", 0),
         address=reader.text("address", ""),
         stored_bytes=reader.number("stored_bytes", 0),
+        earlier_next_ledger=None if earlier < 0 else earlier,
         unknown_fields=reader.rest(),
     )
 

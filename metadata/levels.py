@@ -165,6 +165,8 @@ ENCRYPTED_BATCHES: Final = 14
 """The format version from which subscriptions store acknowledgements within encrypted batches."""
 OFFSET_EXPIRY: Final = 15
 """The format version from which a running group's offsets expire in the topics that it has left."""
+RECENT_IDS: Final = 15
+"""The format version from which a restore keeps the ledgers whose ids were allocated in advance."""
 DEAD_LETTER_POLICIES: Final = 15
 """The format version from which a policy overrides the dead-letter policies of consumers."""
 LEVEL: Final = 15

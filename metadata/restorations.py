@@ -30,6 +30,11 @@ ID_GAP: Final = 1 << 32
 """More ledgers than can have been created since a backup."""
 CLOCK_ID_GAP: Final = 1 << 16
 """More ledgers than can have been created since a bookie last saw the counter."""
+RECENT_IDS_S: Final = 30.0
+"""A restore also keeps the ledgers whose ids were allocated this long before its backup.
+
+Brokers allocate ids and create ledgers in advance, but use them well within this time.
+"""
 
 
 def first_id_after_restore(seen: int, now_ms: int) -> LedgerId:

@@ -29,6 +29,8 @@ BURST_CPU_S: Final = 0.25
 MAX_ITEM_CPU_S: Final = 0.005
 MAX_STEP_CPU_S: Final = 0.1
 """The process also serves clients while a step waits for I/O, so its cost is an overestimate."""
+TURN_CPU_S: Final = 0.02
+"""A job uses this much before it waits, so that one with small steps gets its part too."""
 CHECK_INTERVAL_S: Final = 0.25
 MIN_WAIT_S: Final = 0.01
 
@@ -95,8 +97,8 @@ class BackgroundWork:
         while (now_s := self.clock.monotonic_s()) < until_s and self._loads.is_recent(now_s):
             await self.clock.sleep(2 * CHECK_INTERVAL_S)
 
-    async def spend(self, cpu_s: float, is_urgent: Callable[[], bool]) -> None:
-        """Count the cost of a step, and wait until the next may begin. Routine jobs take turns."""
+    async def spend(self, cpu_s: float, is_urgent: Callable[[], bool], *, waits: bool) -> None:
+        """Count the cost of a step. If it `waits`, return at the job's next turn."""
         if is_urgent():
             until_s = self.clock.monotonic_s() + LINGER_S
             self._min_share_until_s = max(self._min_share_until_s, until_s)
@@ -104,7 +106,7 @@ class BackgroundWork:
         self._grant()
         self._spent_s += cpu_s
         needed_s = self._spent_s
-        while not is_urgent():
+        while waits and not is_urgent():
             share = self._grant()
             wait_s = (needed_s - self._granted_s) / share
             if wait_s < MIN_WAIT_S:
@@ -137,6 +139,7 @@ class Job:
         self._throttle = throttle
         self._is_urgent = is_urgent
         self._resumed_cpu_s = scheduler.cpu_s()
+        self._turn_cpu_s = 0.0
 
     async def step(self, items: int = 1) -> None:
         """Report the work on so many items, such as records, and wait for the next turn."""
@@ -144,7 +147,10 @@ class Job:
         cost_s = min(used_s, items * MAX_ITEM_CPU_S, MAX_STEP_CPU_S)
         await yield_to_loop()
         await self._throttle.spend(items)
-        await self._scheduler.spend(cost_s, self._is_urgent)
+        self._turn_cpu_s += cost_s
+        if ends_turn := self._turn_cpu_s >= TURN_CPU_S:
+            self._turn_cpu_s = 0.0
+        await self._scheduler.spend(cost_s, self._is_urgent, waits=ends_turn)
         self._resumed_cpu_s = self._scheduler.cpu_s()
 
     async def each(self, items: Iterable[_Item]) -> AsyncIterator[_Item]:

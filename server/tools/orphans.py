@@ -6,6 +6,7 @@ to a topic. An orphan is deleted only when that is no longer possible.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from ledger.repair.assembly import RepairParts
@@ -16,7 +17,8 @@ from metadata.brokers import decode_broker
 from metadata.ledgers import ADOPTED_PROPERTIES, STATE_PROPERTIES, LedgerMetadata, LedgerState
 from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
-from metadata.restorations import Restorations
+from metadata.restorations import Restorations, RestorationsRecord
+from metadata.unclaimed_ledgers import UnclaimedLedgers
 
 ORPHAN_AFTER_MS: Final = 600_000
 """The minimum age at which a ledger without a topic counts as an orphan.
@@ -73,7 +75,9 @@ class Orphans:
 
     async def _settle(self, ledger_id: LedgerId) -> str | None:
         metadata, _ = await self._parts.records.get(ledger_id)
-        if metadata.created_ms >= self._old_ms:
+        restorations = await self._restorations()
+        is_unlisted_by_restore = not metadata.properties and restorations.may_lack(ledger_id)
+        if metadata.created_ms >= self._old_ms and not is_unlisted_by_restore:
             return None
         if metadata.properties == ADOPTED_PROPERTIES:
             return "finish its adoption with `magnetar admin ledgers adopt` or `drop`"
@@ -91,17 +95,29 @@ class Orphans:
             and (await self._parts.ledgers.recover(ledger_id)).last_entry >= 0
             and not (_is_snapshot(metadata) and await self._follows_restores(ledger_id))
         ):
+            if is_unlisted_by_restore:
+                await self._make_unclaimed(ledger_id)
+                return "it is now in `magnetar admin ledgers unclaimed`; adopt or drop it"
             return "see its entries with `magnetar ledger read`; --discard-orphans deletes them"
         await self._parts.ledgers.delete(ledger_id)
         self.deleted += 1
         return None
+
+    async def _restorations(self) -> RestorationsRecord:
+        return await Restorations(self._parts.store).read()
+
+    async def _make_unclaimed(self, ledger_id: LedgerId) -> None:
+        """Let an operator adopt a ledger that a backup has, but whose topic listed it later."""
+        await UnclaimedLedgers(self._parts.store).report(ledger_id)
+        metadata, version = await self._parts.records.get(ledger_id)
+        await self._parts.records.update(replace(metadata, properties=ADOPTED_PROPERTIES), version)
 
     async def _follows_restores(self, ledger_id: LedgerId) -> bool:
         """Return whether no restore can have undone the write that listed the ledger.
 
         Call it after a request to the bookies, because they record a restore before they respond.
         """
-        return ledger_id >= (await Restorations(self._parts.store).read()).end
+        return ledger_id >= (await self._restorations()).end
 
 
 def _is_snapshot(orphan: LedgerMetadata) -> bool:

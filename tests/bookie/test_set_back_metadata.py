@@ -84,6 +84,26 @@ async def test_ids_leap_and_newer_ledgers_are_kept_until_an_operator_drops_them(
     assert await status_of(node, newer) is Status.OK
 
 
+@pytest.mark.parametrize("is_recent", [True, False])
+async def test_a_ledger_whose_id_was_allocated_shortly_before_the_backup_is_kept(
+    place: Place, monkeypatch, is_recent
+) -> None:
+    monkeypatch.setattr("bookie.restore_detector.RECENT_IDS_S", 3_600 * is_recent)
+    await place.node()
+    (reserved,) = await allocate(place, 1)
+    await place.nodes.pop().stop()
+    await place.node()
+    await place.nodes.pop().stop()
+    backup = await copy_of(place.session)
+    assert await add(await place.node(), reserved) is Status.OK
+
+    await set_back(place, backup)
+    node = await place.node()
+
+    assert (await node.garbage.collect()).deleted_ledgers == (not is_recent)
+    assert await UnclaimedLedgers(place.session).list() == [reserved] * is_recent
+
+
 @pytest.mark.extended
 async def test_a_disk_of_a_release_without_marks_is_checked_by_its_ledgers(place: Place) -> None:
     backup = await copy_of(place.session)

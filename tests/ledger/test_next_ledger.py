@@ -8,6 +8,7 @@ from ledger.chain import BUSY_ENTRIES
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
 from metadata.ledgers import LedgerState
+from metadata.restorations import Restorations
 from tests.ledger.cluster import TOPIC, append, cluster, read_all
 from tests.support.waiting import eventually
 
@@ -128,6 +129,15 @@ async def test_another_ledger_that_got_its_id_after_a_restore_is_not_deleted(gro
     await log.close()
 
     assert not await is_gone(ground, early)
+
+
+async def test_it_gets_no_entry_if_a_restore_was_recorded_after_its_creation(ground):
+    log, early = await nearly_full(ground)
+    log._restored_below = 0
+    await Restorations(ground.session).note(early + 1, early + 1, 1)
+
+    with pytest.raises(AssertionError, match="a restore was noticed"):
+        await roll_over(log)
 
 
 async def test_a_reserved_id_is_not_used_when_it_is_old(ground):

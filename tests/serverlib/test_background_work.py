@@ -65,6 +65,17 @@ async def test_all_routine_jobs_of_a_server_divide_one_share():
 
 
 @in_virtual_time
+async def test_a_job_with_small_steps_gets_its_part_beside_one_with_large_steps():
+    server = Server(requests=growing())
+
+    small, _ = await asyncio.gather(
+        server.steps_in(60, cpu_s=0.001, waits_s=0), server.share_in(60, waits_s=0)
+    )
+
+    assert small * 0.001 / 60 >= SERVING_SHARE / 5
+
+
+@in_virtual_time
 async def test_a_server_that_has_just_started_waits_for_its_clients():
     server = Server()
     server.background.server_started()
@@ -91,7 +102,7 @@ async def test_work_that_becomes_urgent_stops_waiting():
     await server.steps_in(60)
     urgent_s = server.clock.monotonic_s() + 0.5
 
-    await server.background.spend(10, lambda: server.clock.monotonic_s() >= urgent_s)
+    await server.background.spend(10, lambda: server.clock.monotonic_s() >= urgent_s, waits=True)
 
     assert server.clock.monotonic_s() < urgent_s + 0.5
 

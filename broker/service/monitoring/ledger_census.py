@@ -24,6 +24,8 @@ from serverlib.background_work import BackgroundWork, Job
 
 PAUSE_FACTOR: Final = 10
 """A census is reused for this many times as long as it took."""
+MAX_PAUSE_S: Final = 60.0
+"""A long census has mostly waited for its share of the CPU time, which paces it already."""
 
 
 @dataclass(slots=True)
@@ -112,6 +114,6 @@ class LedgerCensus:
                 self._groups = await LedgerGroups().read(self._records, self._background.begin())
             now_s = self._clock.monotonic_s()
             self._took_s = now_s - begun_s
-            self._fresh_until_s = now_s + self._took_s * PAUSE_FACTOR
+            self._fresh_until_s = now_s + min(self._took_s * PAUSE_FACTOR, MAX_PAUSE_S)
             self._wanted.clear()
             self._done.set()

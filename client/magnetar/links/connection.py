@@ -44,7 +44,7 @@ from magnetar.links.channels import Channels, is_ready
 from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.lookup_calls import LookupCalls, Route
-from magnetar.links.multiplexing import Lane, MultiplexedCalls, NotMultiplexed
+from magnetar.links.multiplexing import Lane, MultiplexedCalls, MultiplexedStream, NotMultiplexed
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.reply_timeout import ReplyTimeout
@@ -423,7 +423,8 @@ class Connections:
                     self.sites.track(topic, cluster, stream)
                     stream.relayed = found.relay
                     attempt.follow(stream.frames_of_call)
-                    if is_loading:  # another attempt would only wait for the same load
+                    if is_loading and (method == REPLICATE or not self._gets_empty_frames(stream)):
+                        # Another attempt would only wait for the same load.
                         attempt.silence_s = max(attempt.silence_s, MAX_LOAD_WAIT_S)
                     await self._until_opened(stream, opened, attempts, attempt)
                     return stream
@@ -444,6 +445,11 @@ class Connections:
             await attempts.failed(
                 failure, again_at_once=bool(unreachable) and unreachable != reported_before
             )
+
+    def _gets_empty_frames(self, stream: Stream) -> bool:
+        """Return whether the broker shows that it is alive while the stream's topic loads."""
+        is_multiplexed = isinstance(stream, MultiplexedStream)
+        return is_multiplexed and stream.address in self._multiplexed.pacing_addresses
 
     def _attempt_timeout(
         self, attempts: Attempts, frames: Callable[[], int] = int

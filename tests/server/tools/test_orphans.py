@@ -11,6 +11,7 @@ from metadata.ledgers import ADOPTED_PROPERTIES, STATE_PROPERTIES
 from metadata.restorations import Restorations
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.topics import TopicRecord
+from metadata.unclaimed_ledgers import UnclaimedLedgers
 from server.tools import fsck as tool
 from server.tools.fsck import fsck
 from tests.ledger.cluster import TOPIC, cluster
@@ -118,3 +119,18 @@ async def test_an_unfinished_snapshot_is_no_problem_unless_it_is_from_before_a_r
         assert [finding.ledger_id for finding in report.findings] == [older]
         assert await world.ledgers.exists(older)
         assert await world.ledgers.exists(newer) == bool(report.notes) == (not repair)
+
+
+async def test_a_ledger_that_its_topic_listed_only_after_a_backup_can_be_adopted(world):
+    parts = world.parts
+    parts.clock.wall_ms = lambda: 0  # it need not be old
+    early = await world.store.create(Quorums())
+    await early.add(b"after the backup")
+    await Restorations(world.session).note(early.ledger_id, early.ledger_id + 1, 1)
+
+    assert (await fsck(parts)).findings
+    (finding,) = (await fsck(parts, repair=True)).findings
+
+    assert "adopt or drop it" in finding.problem
+    assert await UnclaimedLedgers(world.session).list() == [early.ledger_id]
+    assert (await world.store.adopt(early.ledger_id, Quorums(3, 3, 2))).last_entry == 0

@@ -116,7 +116,7 @@ async def test_a_lookup_waits_for_a_slow_broker_that_responds(server, calls, mon
 
 async def test_a_lookup_does_not_wait_for_a_broker_that_has_lost_the_metadata(server, monkeypatch):
     monkeypatch.setattr("broker.protocols.rpc.lookup_service.WAITING_INTERVAL_S", 0.01)
-    monkeypatch.setattr(type(server.node.broker), "has_metadata", False)
+    monkeypatch.setattr(type(server.node.broker._store), "silence_s", lambda _: 5.0)
     hold_lookups(server)
 
     async with Client(
