@@ -11,7 +11,7 @@ from magnetar.admin.transport import SERVICE
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 from magnetar.links.attempts import Attempts
 from magnetar.links.connection import Connections
-from magnetar.links.stream import LinkLost, responds
+from magnetar.links.stream import LinkLost, public, responds
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception
@@ -103,7 +103,7 @@ class AnyBroker:
         except (LinkLost, OperationTimeout) as error:
             if may_repeat:
                 return error
-            raise type(error)(
+            raise type(public(error))(
                 f"the outcome of the call {method} is unknown: {error}; check whether it took"
                 " effect before trying again"
             ) from error

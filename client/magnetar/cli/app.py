@@ -264,13 +264,17 @@ def _error_text(error: MagnetarError) -> str:
 
     If no server could be reached, a hint is appended.
     """
+    from magnetar.links.failure_texts import REMEDY
+
     name = next(one.__name__ for one in type(error).__mro__ if one.__module__ == errors.__name__)
     reached = (
         error.from_broker
         or not isinstance(error, ConnectionFailed)
         or isinstance(error, NotSupported)
     )
-    return f"{name}: {error}{'' if reached else UNREACHABLE_HINT}"
+    if reached:
+        return f"{name}: {error}"
+    return f"{name}: {str(error).removesuffix(REMEDY)}{UNREACHABLE_HINT}"
 
 
 def _run() -> None:

@@ -4,6 +4,7 @@
 - `connection`: finds the owner of a topic and opens streams to it.
 - `lookup_calls`: sends concurrent lookups to a broker in one call.
 - `stream`: a stream of frames, and the translation of gRPC's errors.
+- `failure_texts`: puts gRPC's connection errors into plain words.
 - `multiplexing`: lets the producers and consumers of one broker share a gRPC call.
 - `channels`: the pool of gRPC channels.
 - `trust`: certificate authorities and the client certificate.

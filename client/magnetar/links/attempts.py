@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from random import Random
-from typing import Final
+from typing import Final, NoReturn
 
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported, OperationTimeout
 from magnetar.links.backoff import Backoff
+from magnetar.links.failure_texts import REMEDY
+from magnetar.links.stream import LinkLost, public
 from magnetar.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
@@ -19,12 +22,20 @@ MIN_ATTEMPT_S: Final = 0.01
 class Attempts:
     """The retry state of one operation.
 
-    `deadline_s` is on the monotonic clock, and None means no deadline.
+    `deadline_s` is on the monotonic clock, and None means no deadline. `is_first_contact` says that
+    no broker has responded to this client yet.
     """
 
     def __init__(
-        self, clock: Clock, random: Random, deadline_s: float | None, backoff: Backoff | None = None
+        self,
+        clock: Clock,
+        random: Random,
+        deadline_s: float | None,
+        backoff: Backoff | None = None,
+        *,
+        is_first_contact: Callable[[], bool] = bool,
     ) -> None:
+        self._is_first_contact = is_first_contact
         self._clock = clock
         self._backoff = backoff or Backoff(random)
         self._failure: MagnetarError | None = None
@@ -57,11 +68,11 @@ class Attempts:
             and isinstance(failure, OperationTimeout)
             and self._failure is not None
         ):
-            raise self._failure from failure
+            self._give_up(self._failure)
         self._failure = failure
         wait_s = 0.0 if again_at_once else self._backoff.next_s()
         if left_s is not None and left_s <= wait_s:
-            raise failure
+            self._give_up(failure)
         if again_at_once:  # there is another way, such as a relay
             _log.debug("%s; trying another broker", failure)
         elif not self._logged and isinstance(failure, ConnectionFailed | OperationTimeout):
@@ -69,3 +80,11 @@ class Attempts:
             until = "" if left_s is None else f" for {left_s:.0f} s"
             _log.info("%s; trying again%s", failure, until)
         await self._clock.sleep(wait_s)
+
+    def _give_up(self, failure: MagnetarError) -> NoReturn:
+        """Raise the last error. That of a connection loses its frames and its causes in gRPC."""
+        if isinstance(failure, LinkLost):
+            raise public(failure) from None
+        if isinstance(failure, OperationTimeout) and self._is_first_contact():
+            raise OperationTimeout(f"{failure}{REMEDY}") from None
+        raise failure

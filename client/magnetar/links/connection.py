@@ -689,7 +689,13 @@ class Connections:
         )
 
     def _attempts(self, deadline_s: float | None) -> Attempts:
-        return Attempts(self.clock, self.random, deadline_s, self.backoff())
+        return Attempts(
+            self.clock,
+            self.random,
+            deadline_s,
+            self.backoff(),
+            is_first_contact=lambda: not self._reached_broker,
+        )
 
     def attempts_for(self, seconds: float | None = None) -> Attempts:
         """Return the retry state for a new operation.

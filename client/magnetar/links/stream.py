@@ -19,6 +19,7 @@ from magnetar.errors import (
     OperationTimeout,
     Unauthorized,
 )
+from magnetar.links.failure_texts import NO_ANSWER, REMEDY, failure_text
 from magnetar.links.service_url import DEFAULT_PORT
 from magnetar.links.trust import SERVER_NAME_VARIABLE, TRUST_VARIABLE
 from magnetar.wire import broker_pb2 as pb
@@ -61,7 +62,8 @@ def without_call(error: Error) -> Error:
 
 def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
     without_call(error)
-    code, text = error.code(), f"{address}: {error.details() or error.code().name}"
+    code, details = error.code(), error.details() or error.code().name
+    text = failure_text(address, details)
     if code in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.PERMISSION_DENIED):
         return Unauthorized(text)
     if code is grpc.StatusCode.UNIMPLEMENTED:
@@ -69,7 +71,7 @@ def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
             f"{address} lacks this call; if it is a Magnetar broker of an older release, upgrade it"
         )
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return OperationTimeout(text)
+        return OperationTimeout(f"no response from {address}")
     if "http1.x" in text:
         return WrongPort(
             f"{address} speaks HTTP/1, so it is a server's --http-port or another program; connect"
@@ -94,6 +96,13 @@ def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
             f" {TRUST_VARIABLE}, or `magnetar --tls-trust-certs FILE COMMAND`"
         )
     return LinkLost(text)
+
+
+def public(error: MagnetarError) -> MagnetarError:
+    """Replace a LinkLost that leaves the SDK with its public class."""
+    if not isinstance(error, LinkLost):
+        return error
+    return ConnectionFailed(f"{error}{REMEDY if NO_ANSWER in str(error) else ''}")
 
 
 def cancelled(error: asyncio.CancelledError, address: str, before: int) -> BaseException:
