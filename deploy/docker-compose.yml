@@ -138,6 +138,10 @@ services:
       MAGNETAR_BROKER_TOKEN_KEY: /secrets/token.key
       MAGNETAR_BROKER_SECRETS_KEY: /secrets/secrets.key
       MAGNETAR_BROKER_METADATA_CREDENTIALS: /secrets/metadata.login
+      # For `docker compose exec broker magnetar`.
+      MAGNETAR_FSCK_METADATA_CREDENTIALS: /secrets/metadata.login
+      MAGNETAR_CLUSTER_HEALTH_METADATA_CREDENTIALS: /secrets/metadata.login
+      MAGNETAR_CLUSTER_DECOMMISSION_METADATA_CREDENTIALS: /secrets/metadata.login
       # Set in .env: /objects or s3://BUCKET/PREFIX, and files in /secrets. See README.md.
       MAGNETAR_OBJECT_STORE:
       MAGNETAR_OBJECT_STORE_ENDPOINT:

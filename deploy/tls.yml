@@ -40,6 +40,15 @@ services:
       # For `docker compose exec broker magnetar`.
       MAGNETAR_SERVICE_URL: magnetar+tls://127.0.0.1:6650
       MAGNETAR_TLS_TRUST_CERTS: /secrets/tls/ca.pem
+      MAGNETAR_FSCK_TLS_CERTIFICATE: /secrets/tls/node.pem
+      MAGNETAR_FSCK_TLS_KEY: /secrets/tls/node.key
+      MAGNETAR_FSCK_TLS_TRUST_CERTS: /secrets/tls/ca.pem
+      MAGNETAR_CLUSTER_HEALTH_TLS_CERTIFICATE: /secrets/tls/node.pem
+      MAGNETAR_CLUSTER_HEALTH_TLS_KEY: /secrets/tls/node.key
+      MAGNETAR_CLUSTER_HEALTH_TLS_TRUST_CERTS: /secrets/tls/ca.pem
+      MAGNETAR_CLUSTER_DECOMMISSION_TLS_CERTIFICATE: /secrets/tls/node.pem
+      MAGNETAR_CLUSTER_DECOMMISSION_TLS_KEY: /secrets/tls/node.key
+      MAGNETAR_CLUSTER_DECOMMISSION_TLS_TRUST_CERTS: /secrets/tls/ca.pem
     depends_on:
       certificate: { condition: service_completed_successfully }
 

@@ -5,8 +5,12 @@ from __future__ import annotations
 import re
 
 import pytest
+import typer
 import yaml
+from typer.testing import CliRunner
 
+from magnetar.cli.app import app
+from magnetar.cli.operating import cluster_tools
 from magnetar.cli.operating.store_options import STORE_OPTIONS
 from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
@@ -92,3 +96,22 @@ def test_the_brokers_take_every_option_of_a_store_and_share_a_folder_that_they_o
 
 def test_the_project_has_a_name_of_its_own() -> None:
     assert "COMPOSE_PROJECT_NAME=magnetar\n" in (DEPLOY / ".env").read_text()
+
+
+@pytest.mark.parametrize("command", ["fsck --repair", "cluster health", "cluster decommission b"])
+def test_the_tools_that_doctor_names_need_no_options_in_a_broker(command, monkeypatch) -> None:
+    given = {}
+
+    def record(context, _tool):
+        given.update(context.params)
+        raise typer.Exit
+
+    monkeypatch.setattr(cluster_tools, "run_tool", record)
+    with_tls = yaml.safe_load((DEPLOY / "tls.yml").read_text())["services"]["broker"]
+    environment = SERVICES["broker"]["environment"] | with_tls["environment"]
+
+    CliRunner().invoke(app, command.split(), env=environment)
+
+    assert given["metadata"] == environment["MAGNETAR_METADATA"]
+    for option in ("metadata_credentials", "tls_certificate", "tls_key", "tls_trust_certs"):
+        assert given[option] == environment[f"MAGNETAR_BROKER_{option.upper()}"]

@@ -121,6 +121,12 @@ def apply_context(command: typer.Context, url: str) -> str:
     return url if source == "COMMANDLINE" else saved_url
 
 
+def selected_context(command: typer.Context) -> str:
+    """Return the name of the context that a command without `--url` uses, or ""."""
+    name: str | None = command.find_root().params.get("context_name")
+    return name or ("" if os.environ.get(URL_VARIABLE) else SavedContexts.read().current)
+
+
 def _export(variables: dict[str, str]) -> None:
     """Export a saved context's environment variables, except those that are already set.
 

@@ -7,8 +7,11 @@ import subprocess
 from dataclasses import replace
 
 import pytest
+import typer
+from typer.testing import CliRunner
 
-from magnetar.cli.operating import local_context
+from magnetar.cli.app import app
+from magnetar.cli.operating import cluster_tools, local_context
 from magnetar.cli.operating.log_tail import print_logs
 from magnetar.cli.saved_contexts import URL_VARIABLE, SavedContexts
 from magnetar.errors import InvalidArgument, NotSupported, ResourceInUse
@@ -198,6 +201,30 @@ def test_the_contexts_of_the_user_stay(cluster, name):
     expected = "magnetar://mine" if name else cluster.folder.read().service_url
     assert during.named(during.current) == {URL_VARIABLE: expected}
     assert SavedContexts.read() == before
+
+
+@pytest.mark.parametrize("command", ["fsck --repair", "cluster health", "cluster decommission b"])
+def test_the_tools_find_the_metadata_of_the_selected_local_cluster(cluster, command, monkeypatch):
+    def show_url(context, _tool):
+        typer.echo(context.params["metadata"])
+        raise typer.Exit
+
+    def run(line):
+        return CliRunner().invoke(app, line.split())
+
+    monkeypatch.setattr(cluster_tools, "run_tool", show_url)
+    monkeypatch.delenv("MAGNETAR_METADATA", raising=False)
+    cluster.start(OPTIONS)
+    local_context.save(cluster.folder, select=True)
+    url = cluster.folder.read().store.metadata_url
+
+    assert run(command).stdout.strip() == url
+    assert run(f"{command} --metadata zk://given").stdout.strip() == "zk://given"
+    monkeypatch.setenv(URL_VARIABLE, "magnetar://another")
+    assert run(command).exit_code == 2
+    assert run(f"--context local {command}").stdout.strip() == url
+    SavedContexts("local", {"local": {URL_VARIABLE: "magnetar://mine"}}).write()
+    assert "Missing option '--metadata'" in run(f"--context local {command}").stderr
 
 
 @pytest.mark.parametrize(("lines", "expected"), [(0, ""), (1, "a | 2\n"), (9, "a | 1\na | 2\n")])

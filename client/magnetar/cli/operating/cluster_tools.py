@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
+from magnetar.cli.operating import local_context
 from magnetar.cli.operating.option_groups import with_options
-from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
+from magnetar.cli.operating.servers import METADATA_HELP, cluster_commands
 from magnetar.cli.operating.store_options import OBJECT_STORE_OPTIONS
 from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
+from magnetar.cli.saved_contexts import selected_context
 from magnetar.cli.server_packages import load_server_packages
 from magnetar.ids import BookieId
 
@@ -25,6 +27,29 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 with_store = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS, *OBJECT_STORE_OPTIONS)
+
+
+def _given_or_local(context: typer.Context, url: str) -> str:
+    if url or context.resilient_parsing:
+        return url
+    name = selected_context(context)
+    if url := name and local_context.metadata_url(name):
+        return url
+    context.fail(
+        "Missing option '--metadata'. Give the brokers' metadata URL, or run this command where"
+        " MAGNETAR_METADATA is set. In Compose, write `docker compose exec broker` before it."
+    )
+
+
+ClusterMetadata = Annotated[
+    str,
+    typer.Option(
+        "--metadata",
+        envvar="MAGNETAR_METADATA",
+        callback=_given_or_local,
+        help=f"{METADATA_HELP} Required, unless the context is that of `magnetar local`.",
+    ),
+]
 
 
 def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
@@ -40,7 +65,7 @@ def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) ->
 
 
 def health(
-    context: typer.Context, metadata: MetadataUrl, output: OutputFormat = Format.TABLE
+    context: typer.Context, metadata: ClusterMetadata = "", output: OutputFormat = Format.TABLE
 ) -> None:
     """Show the cluster's problems and their remedies. The exit status is 1 if there are any."""
     load_server_packages()
@@ -67,7 +92,7 @@ def health(
 
 def fsck(
     context: typer.Context,
-    metadata: MetadataUrl,
+    metadata: ClusterMetadata = "",
     repair: Annotated[
         bool,
         typer.Option(
@@ -116,7 +141,7 @@ def fsck(
 def decommission(
     context: typer.Context,
     bookie: Annotated[str, typer.Argument(help="Bookie id, from `magnetar admin bookies list`.")],
-    metadata: MetadataUrl,
+    metadata: ClusterMetadata = "",
     cancel: Annotated[
         bool, typer.Option("--cancel", help="Stop decommissioning, and keep the bookie.")
     ] = False,

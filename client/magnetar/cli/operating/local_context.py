@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from magnetar.cli.saved_contexts import URL_VARIABLE, SavedContexts
+from magnetar.cli.server_packages import load_server_packages
+from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
     from server.local.folder import Folder
@@ -54,3 +57,15 @@ def release(folder: Folder, *, remove: bool) -> str:
         del saved.contexts[folder.name]
     saved.write()
     return f"{folder.name} is no longer the current context" if was_current else ""
+
+
+def metadata_url(name: str) -> str:
+    """Return the metadata URL of the local cluster that saved this context, or ""."""
+    load_server_packages()
+    from server.local.folder import Folder
+
+    with suppress(MagnetarError, OSError):  # the context is not that of a local cluster
+        folder = Folder(name)
+        if _is_ours(SavedContexts.read(), folder):
+            return folder.read().store.metadata_url
+    return ""

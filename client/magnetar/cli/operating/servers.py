@@ -34,14 +34,12 @@ LOOPBACK = "127.0.0.1"
 USUAL_PORTS = {"pulsar": 6655, "kafka": 9092, "amqp": 5672, "mqtt": 1883, "rocketmq": 8081}
 """The ports of `--all-protocols`. Pulsar's own 6650 is the default of `--port`."""
 
+METADATA_HELP = (
+    "URL of the metadata store: zk://host:2181[,host:2181…][/chroot], zk+tls://… or"
+    " served://host:port."
+)
 MetadataUrl = Annotated[
-    str,
-    typer.Option(
-        "--metadata",
-        envvar="MAGNETAR_METADATA",
-        help="URL of the metadata store: zk://host:2181[,host:2181…][/chroot], zk+tls://… or"
-        " served://host:port.",
-    ),
+    str, typer.Option("--metadata", envvar="MAGNETAR_METADATA", help=METADATA_HELP)
 ]
 DataFolder = Annotated[Path, typer.Option("--data", help="Data folder, created if it is missing.")]
 Host = Annotated[str, typer.Option("--host", help="Interface to listen on.")]
