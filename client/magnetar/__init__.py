@@ -49,7 +49,7 @@ Shared with the servers:
 - `request_id`: ids that correlate the log records of one request.
 - `cluster_names`: parses lists of clusters to replicate to.
 - `murmur3`: the hashes that map a message key to a partition.
-- `abridge`, `argument_range`: helpers for error messages and argument checks.
+- `abridge`, `argument_range`, `epoch_time`: helpers for error messages and argument checks.
 """
 
 from __future__ import annotations

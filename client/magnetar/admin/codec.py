@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import fields
+from datetime import datetime
 from functools import cache, partial
 from operator import attrgetter
 from types import UnionType
@@ -21,6 +22,7 @@ from magnetar.admin.pages import DEFAULT_LIMIT, PageRequest
 from magnetar.admin.topic_values import Where
 from magnetar.admin.values import PolicyValue
 from magnetar.enums import ConsumerType, InitialPosition
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
@@ -194,8 +196,9 @@ def policy_of(message: pb.PolicyValue) -> PolicyValue:
             )
 
 
-def where_message(where: Where) -> pb.Where:
+def where_message(where: Where | datetime) -> pb.Where:
     """Convert a position in a topic to protobuf. Raises InvalidArgument if it is invalid."""
+    where = as_epoch_ms(where)
     if where == MessageId.earliest:
         return pb.Where(end=broker_pb2.EARLIEST)
     if where == MessageId.latest:

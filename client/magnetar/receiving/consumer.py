@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from datetime import datetime
 from functools import cached_property
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
@@ -12,6 +13,7 @@ from magnetar.concurrency.closable import in_own_loop
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.dead_letter import ABORTED_REASON, short_reason
 from magnetar.enums import ConsumerType, InitialPosition
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import (
     ConsumerBusy,
     InvalidArgument,
@@ -366,8 +368,12 @@ class TopicConsumer(ConsumerLink, Consumer):
     # The subscription.
 
     async def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
+        where = as_epoch_ms(where)
         seek = seek_request(where, start_message_id_inclusive)
         await self._acknowledged()
         self._refuse_foreign(where)

@@ -326,8 +326,8 @@ class Consumer(Closable, Generic[Value]):
         `InitialPosition` applies to all of them. A message id applies only to its own partition.
 
         Args:
-            where: A message id, a publish time in milliseconds since the epoch, or an
-                `InitialPosition` for the start or the end of the topic.
+            where: A message id, a publish time as a datetime or in milliseconds since the epoch,
+                or an `InitialPosition` for the start or the end of the topic.
             start_message_id_inclusive: Whether the message with the given id is delivered too.
 
         Raises:

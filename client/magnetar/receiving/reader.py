@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import datetime
 from typing import Generic
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.entry import Formats
 from magnetar.enums import InitialPosition
+from magnetar.epoch_time import epoch_ms
 from magnetar.errors import EndOfTopic, MagnetarError, MessageNotFound, NotSupported
 from magnetar.links.connection import Connections
 from magnetar.message import Message
@@ -196,7 +198,10 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         return bool(self._queue.count) or message.append_timestamp >= time_ms
 
     async def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         """Continue reading at another position.
 
@@ -204,8 +209,8 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
         message id applies only to its own partition.
 
         Args:
-            where: A message id, a publish time in milliseconds since the epoch, or an
-                `InitialPosition` for the start or the end of the topic.
+            where: A message id, a publish time as a datetime or in milliseconds since the epoch,
+                or an `InitialPosition` for the start or the end of the topic.
             start_message_id_inclusive: Whether the message with the given id is read too.
 
         Raises:
@@ -214,6 +219,8 @@ class Reader(ConsumerLink, Closable, Generic[Value]):
             OperationTimeout: The broker did not respond in time.
         """
         inclusive = start_message_id_inclusive
+        if isinstance(where, datetime):
+            where = epoch_ms(where)
         seek = seek_request(where, inclusive)
         self._refuse_foreign(where)
         before = self._start, self._start_inclusive, self._time_seek

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+
 from magnetar.enums import InitialPosition
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId, stored_id
 from magnetar.wire import broker_pb2 as pb
@@ -24,8 +27,9 @@ def put_seek(request: pb.ConsumeRequest, request_id: int, seek: pb.Seek) -> None
     request.seek.request_id = request_id
 
 
-def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> pb.Seek:
+def seek_request(where: MessageId | datetime | int | InitialPosition, inclusive: bool) -> pb.Seek:
     """Build the request to seek to a message id, a publish time, or the topic's start or end."""
+    where = as_epoch_ms(where)
     if isinstance(where, InitialPosition):
         return pb.Seek(initial_position=initial_position_of(where))
     if isinstance(where, int):
@@ -36,8 +40,8 @@ def seek_request(where: MessageId | int | InitialPosition, inclusive: bool) -> p
         return pb.Seek(publish_time_ms=where)
     if not isinstance(where, MessageId):
         raise InvalidArgument(
-            f"cannot seek to {where!r}; give a MessageId, a publish time in ms, or an"
-            " InitialPosition"
+            f"cannot seek to {where!r}; give a MessageId, a datetime, a publish time in ms, or"
+            " an InitialPosition"
         )
     if where in (MessageId.earliest, MessageId.latest):
         at_start = where == MessageId.earliest

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from magnetar.cluster_names import with_clusters
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import ProducerQueueFull
 from magnetar.interceptors import ProducerInterceptor, ProducerInterceptors
 from magnetar.outgoing_message import OutgoingMessage
@@ -45,7 +46,7 @@ class Intercepting(Sending):
         ordering_key: str | None = None,
         sequence_id: int | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -66,7 +67,7 @@ class Intercepting(Sending):
                 sequence_id=sequence_id,
                 tag=tag,
                 event_timestamp=event_timestamp,
-                deliver_at=deliver_at,
+                deliver_at=as_epoch_ms(deliver_at),
                 deliver_after=deliver_after,
                 time_to_live=time_to_live,
                 priority=priority,
@@ -84,7 +85,7 @@ class Intercepting(Sending):
         partition_key: str | None = None,
         ordering_key: str | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
         priority: int = 0,
@@ -104,7 +105,7 @@ class Intercepting(Sending):
                         ordering_key,
                         tag=tag,
                         event_timestamp=event_timestamp,
-                        deliver_at=deliver_at,
+                        deliver_at=as_epoch_ms(deliver_at),
                         deliver_after=deliver_after,
                         time_to_live=time_to_live,
                         priority=priority,

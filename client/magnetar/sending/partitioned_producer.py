@@ -6,7 +6,7 @@ import logging
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 from itertools import accumulate
 from typing import Any, Final, Generic
 
@@ -15,6 +15,7 @@ from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.entry import EntryView
 from magnetar.enums import HashingScheme, PartitionsRoutingMode
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError, ProducerQueueFull
 from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
@@ -229,7 +230,7 @@ class PartitionedProducer(Closable, Generic[Content]):
         ordering_key: str | None = None,
         sequence_id: int | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -353,7 +354,7 @@ class PartitionedProducer(Closable, Generic[Content]):
         partition_key: str | None = None,
         ordering_key: str | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
         priority: int = 0,
@@ -373,7 +374,7 @@ class PartitionedProducer(Closable, Generic[Content]):
             "partition_key": partition_key,
             "ordering_key": ordering_key,
             "event_timestamp": event_timestamp,
-            "deliver_at": deliver_at,
+            "deliver_at": as_epoch_ms(deliver_at),
             "deliver_after": deliver_after,
             "tag": tag,
             "time_to_live": time_to_live,
@@ -429,7 +430,7 @@ class PartitionedProducer(Closable, Generic[Content]):
         self,
         scheduled_id: ScheduledId,
         *,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """Change the delivery time of a delayed message; see `Producer.reschedule`.

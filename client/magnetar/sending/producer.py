@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Generic, NoReturn
 
 from magnetar import request_id
@@ -209,7 +209,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         ordering_key: str | None = None,
         sequence_id: int | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -229,7 +229,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
             sequence_id: The number by which the broker detects duplicates. It must be above the
                 previous one. The default is the next number.
             event_timestamp: An application-defined time, in milliseconds since the epoch.
-            deliver_at: Delays the message until this time, in milliseconds since the epoch.
+            deliver_at: Delays the message until this time, a datetime or milliseconds since the
+                epoch. A naive datetime is in local time.
             deliver_after: Delays the message by this long, in seconds or as a timedelta. Give
                 either this or `deliver_at`.
             tag: A label by which consumers can select the message. It must not contain white space
@@ -339,7 +340,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         partition_key: str | None = None,
         ordering_key: str | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
         priority: int = 0,
@@ -363,7 +364,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
             partition_key: The key that selects the partition.
             ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
             event_timestamp: An application-defined time, in milliseconds since the epoch.
-            deliver_at: The delivery time, in milliseconds since the epoch.
+            deliver_at: The delivery time, as a datetime or in milliseconds since the epoch.
             deliver_after: The delivery delay, in seconds or as a timedelta.
             replication_clusters: The clusters that receive a copy. None means all.
             priority: The priority, from 0 to 255.
@@ -512,14 +513,14 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self,
         scheduled_id: ScheduledId,
         *,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """Change the delivery time of a delayed message. Its id stays the same.
 
         Args:
             scheduled_id: The id that `send` returned for the message.
-            deliver_at: The new delivery time, in milliseconds since the epoch.
+            deliver_at: The new delivery time, as a datetime or in milliseconds since the epoch.
             deliver_after: The new delay from now, in seconds or as a timedelta. Give either this or
                 `deliver_at`.
 

@@ -39,6 +39,9 @@ class ProducerCache:
         *,
         ordering_key: str | None = None,
         tag: str | None = None,
+        deliver_at: int | None = None,
+        deliver_after: Delay | None = None,
+        priority: int = 0,
         after: Ticket | None = None,
         transaction: Transaction | None = None,
     ) -> Ticket:
@@ -56,7 +59,10 @@ class ProducerCache:
                     properties,
                     partition_key,
                     ordering_key,
+                    deliver_at=deliver_at,
+                    deliver_after=deliver_after,
                     tag=tag,
+                    priority=priority,
                     time_to_live=time_to_live,
                     transaction=transaction,
                 )

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
+from functools import cache
 from math import ceil
 
 from magnetar.abridge import quoted
 from magnetar.entry.layout import MAX_PROPERTIES, Attribute
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from magnetar.sending.batch import Options
 
 MAX_TIME_MS = 2**63 - 1
 MAX_PRIORITY = 255
+END_OF_1970_MS = 365 * 86_400_000
+
+_log = logging.getLogger(__name__)
 
 
 class BinaryKey(str):
@@ -29,7 +35,7 @@ def options_of(
     partition_key: str | None = None,
     ordering_key: str | None = None,
     event_timestamp: int | None = None,
-    deliver_at: int | None = None,
+    deliver_at: datetime | int | None = None,
     deliver_after: timedelta | float | None = None,
     tag: str | None = None,
     time_to_live: timedelta | float | None = None,
@@ -88,7 +94,7 @@ def options_of(
 
 
 def _delivery_time_ms(
-    clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
+    clock: Clock, deliver_at: datetime | int | None, deliver_after: timedelta | float | None
 ) -> int | None:
     """Convert `deliver_at` or `deliver_after` to the value of `Options.deliver_at_ms`.
 
@@ -102,13 +108,16 @@ def _delivery_time_ms(
 
 
 def due_ms(
-    clock: Clock, deliver_at: int | None, deliver_after: timedelta | float | None
+    clock: Clock, deliver_at: datetime | int | None, deliver_after: timedelta | float | None
 ) -> int | None:
     """Return the delivery time in milliseconds since the epoch, or None for immediate delivery.
 
     Raises InvalidArgument if both `deliver_at` and `deliver_after` are given, or if either is
     invalid.
     """
+    deliver_at = as_epoch_ms(deliver_at)
+    if isinstance(deliver_at, int) and 0 < deliver_at < END_OF_1970_MS:
+        _warn_of_seconds()
     if deliver_after is not None:
         if deliver_at is not None:
             raise InvalidArgument("give deliver_at or deliver_after, not both")
@@ -120,6 +129,15 @@ def due_ms(
             )
     # In an entry 0 stands for "at once".
     return None if deliver_at is None else max(_time_ms(deliver_at), 1)
+
+
+@cache
+def _warn_of_seconds() -> None:
+    """Warn once in a process."""
+    _log.warning(
+        "deliver_at is a time in 1970, so the message is delivered at once; give a datetime, or"
+        " milliseconds since the epoch instead of seconds"
+    )
 
 
 def _is_tag(text: object) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING
 
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -32,7 +32,7 @@ class TopicSchedule:
     async def reschedule(
         self,
         scheduled_id: ScheduledId,
-        deliver_at: int | None,
+        deliver_at: datetime | int | None,
         deliver_after: timedelta | float | None,
     ) -> ScheduleOutcome:
         at_ms = due_ms(self._connections.clock, deliver_at, deliver_after)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
+from datetime import datetime
 from functools import partial
 from typing import Generic
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.enums import InitialPosition
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import EndOfTopic, MagnetarError, TopicNotFound
 from magnetar.message import Message
 from magnetar.message_id import MessageId
@@ -232,7 +234,10 @@ class Consumer(Closable, Generic[Value]):
         self._call(self._consumer.redeliver_unacknowledged_messages)
 
     def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         """Move the subscription to a message id, a publish time, `Earliest` or `Latest`.
 
@@ -240,7 +245,7 @@ class Consumer(Closable, Generic[Value]):
         """
         self._use(
             lambda: self._consumer.seek(
-                where, start_message_id_inclusive=start_message_id_inclusive
+                as_epoch_ms(where), start_message_id_inclusive=start_message_id_inclusive
             )
         )
 

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
-from datetime import timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
@@ -121,7 +121,7 @@ class Producer(Closable, Generic[Content]):
         ordering_key: str | None = None,
         sequence_id: int | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -177,7 +177,7 @@ class Producer(Closable, Generic[Content]):
         ordering_key: str | None = None,
         sequence_id: int | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         tag: str | None = None,
         time_to_live: timedelta | float | None = None,
@@ -269,7 +269,7 @@ class Producer(Closable, Generic[Content]):
         partition_key: str | None = None,
         ordering_key: str | None = None,
         event_timestamp: int | None = None,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
         replication_clusters: Sequence[str] | None = None,
         priority: int = 0,
@@ -321,7 +321,7 @@ class Producer(Closable, Generic[Content]):
         self,
         scheduled_id: ScheduledId,
         *,
-        deliver_at: int | None = None,
+        deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
         """Change the delivery time of a delayed message, and return the `ScheduleOutcome`.

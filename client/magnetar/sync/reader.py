@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from datetime import datetime
 from typing import Generic
 
 from magnetar.enums import InitialPosition
+from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import EndOfTopic
 from magnetar.many_topics.multi_topic_reader import AnyReader
 from magnetar.message import Message
@@ -81,13 +83,20 @@ class Reader(Closable, Generic[Value]):
         return self._run(self._reader.last_message_ids())
 
     def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         """Continue reading at a message id, a publish time, `Earliest` or `Latest`.
 
         See `magnetar.Reader.seek` for the arguments and exceptions.
         """
-        self._run(self._reader.seek(where, start_message_id_inclusive=start_message_id_inclusive))
+        self._run(
+            self._reader.seek(
+                as_epoch_ms(where), start_message_id_inclusive=start_message_id_inclusive
+            )
+        )
 
     def close(self) -> None:
         """Close the reader. It is safe to call this twice."""

@@ -113,7 +113,8 @@ class App:
         """Return a decorator for a handler whose results are published.
 
         The function returns one result, returns None for no result, or yields any number. An
-        `Output` gives a result another topic, key or properties. Results have the input's keys.
+        `Output` gives a result another topic, key, properties or a delay. Results have
+        the input's keys.
 
         The input is acknowledged once all its results are durable. If the function raises, none is
         published. After a crash, results may be published twice, unless `exactly_once` is set. The

@@ -7,6 +7,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import count
 from typing import Any, Final, Generic, NamedTuple
@@ -50,6 +51,11 @@ class Output(Generic[Value]):
         partition_key: Replaces the input's partition key and ordering key.
         properties: The output's properties. Those of the input are not copied.
         tag: A label by which consumers can select the output.
+        deliver_at: Delays the output until this time, a datetime or milliseconds since the epoch.
+        deliver_after: Delays the output by a timedelta or seconds. A function with `exactly_once`
+            cannot delay its outputs.
+        time_to_live: The output expires after this timedelta or these seconds.
+        priority: The output's priority, as in `Producer.send`.
     """
 
     value: Value
@@ -58,6 +64,10 @@ class Output(Generic[Value]):
     partition_key: str | None = None
     properties: Mapping[str, str] | None = None
     tag: str | None = None
+    deliver_at: datetime | int | None = None
+    deliver_after: timedelta | float | None = None
+    time_to_live: timedelta | float | None = None
+    priority: int = 0
 
 
 class Encoded(NamedTuple):
@@ -71,7 +81,7 @@ class Encoded(NamedTuple):
 Failure = tuple[str, MagnetarError]
 """The topic of an output that has failed, and its error."""
 
-_CLOCK: Final = SystemClock()  # never read, because outputs have no delay
+_CLOCK: Final = SystemClock()
 _log = logging.getLogger(__name__)
 
 
@@ -121,8 +131,42 @@ class Outputs:
             check_persistent(TopicName.parse(topic))
         if (payload := output.value) is not TOMBSTONE:
             payload = encoded(self.schema or schema_for_instances(kind), payload)
-        options = options_of(_CLOCK, output.properties, output.partition_key, tag=output.tag)
+        options = options_of(
+            _CLOCK,
+            output.properties,
+            output.partition_key,
+            deliver_at=output.deliver_at,
+            deliver_after=output.deliver_after,
+            tag=output.tag,
+            time_to_live=output.time_to_live,
+            priority=output.priority,
+        )
+        if options.deliver_at_ms is not None:
+            self._check_delay(topic)
         found.append(Encoded(topic, payload, options))
+
+    def _check_delay(self, topic: str) -> None:
+        if self.transaction_timeout_s is not None:
+            raise InvalidArgument(
+                f"a function with exactly_once cannot delay its result for {topic}; remove the"
+                " delay or exactly_once"
+            )
+        if not TopicName.parse(topic).persistent:
+            raise InvalidArgument(f"cannot delay a result for {topic}; use a persistent topic")
+
+
+def _delivery(options: Options) -> dict[str, Any]:
+    """Return the delivery options as arguments of `send`. A retry does not prolong a delay."""
+    found: dict[str, Any] = {}
+    if options.priority:
+        found["priority"] = options.priority
+    if options.time_to_live_ms:
+        found["time_to_live"] = options.time_to_live_ms / 1000
+    if (due_ms := options.deliver_at_ms) is None:
+        return found
+    if due_ms > 0:
+        return found | {"deliver_at": due_ms}
+    return found | {"deliver_after": max(-due_ms / 1000 - _CLOCK.monotonic_s(), 0)}
 
 
 def check_persistent(topic: TopicName) -> None:
@@ -263,6 +307,7 @@ class Publisher:
                     tag=options.tag,
                     after=last.get((topic, options.partition_key)),
                     transaction=transaction,
+                    **_delivery(options),
                 )
                 tickets.append(ticket)
         except MagnetarError as error:

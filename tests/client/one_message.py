@@ -1,0 +1,10 @@
+"""Sends one message with a producer of its own."""
+
+from __future__ import annotations
+
+from magnetar.sync import Client
+
+
+def send_one(client: Client, topic: str, payload: bytes) -> None:
+    with client.create_producer(topic) as producer:
+        producer.send(payload)
