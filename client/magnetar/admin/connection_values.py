@@ -17,7 +17,8 @@ class ClientInfo:
         address: The client's host and port, as the broker sees them.
         protocol: `grpc` (the SDK), `http`, `pulsar`, `kafka`, `amqp`, `mqtt` or `rocketmq`.
         library: The name and version of the client library, if the client gave them.
-        client_id: The client id of Kafka, MQTT or RocketMQ, or AMQP's `connection_name`.
+        client_id: The client id of Kafka, MQTT or RocketMQ, AMQP's `connection_name`, or the SDK's
+            process and host, as in `4711@web-1`.
         connection_id: The id for `Connections.close`. Empty for HTTP, which has no connection.
     """
 
@@ -46,7 +47,8 @@ class ConnectionInfo:
         tls: Whether the connection is encrypted.
         client_name: The name of the client library.
         client_version: The version of the client library.
-        client_id: The client id of Kafka, MQTT or RocketMQ, or AMQP's `connection_name`.
+        client_id: The client id of Kafka, MQTT or RocketMQ, AMQP's `connection_name`, or the SDK's
+            process and host, as in `4711@web-1`.
         connected_since_ms: When the client connected, in milliseconds since the epoch.
         publishes_to: The topics that it has published to, up to the last 20.
         consumes_from: The topics that it has consumed from, up to the last 20.

@@ -22,6 +22,7 @@ from magnetar.errors import InvalidArgument
 from magnetar.links.service_url import ServiceUrl
 from magnetar.links.trust import SERVER_NAME_VARIABLE, ClientTls, trusted_roots
 from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
+from magnetar.wire.user_agent import user_agent
 
 PROXY_VARIABLE: Final = "MAGNETAR_HTTP_PROXY"
 """The environment variable that names the HTTP proxy. Other proxy variables are ignored."""
@@ -104,6 +105,7 @@ class Channels:
         logging.getLogger("asyncio").addFilter(_is_no_spurious_wakeup)
         proxy = os.environ.get(PROXY_VARIABLE)
         options = through_proxy(proxy) if proxy else CLIENT_OPTIONS
+        options = (*options, ("grpc.primary_user_agent", user_agent()))
         with for_grpc(grpc):
             if not self._url.tls:
                 return grpc.aio.insecure_channel(address, options=options)

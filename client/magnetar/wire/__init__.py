@@ -16,6 +16,7 @@ Its schema is in `proto/magnetar/wire`.
 - `schemas`: converts schemas to and from their messages.
 - `options`: gRPC options of clients and servers.
 - `listener_name`: the header with which a client chooses among a broker's advertised addresses.
+- `user_agent`: the header that names the SDK's version, process and host.
 - `cluster_id`: the header that names the cluster which a call is meant for.
 - `renewal`: the headers for renewing the credentials of open streams.
 """

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from magnetar import __version__
 from magnetar.errors import InvalidArgument
 from magnetar.identity import MAX_TOKEN_CHARACTERS
 
@@ -52,7 +51,6 @@ _COMMON: Final[ChannelOptions] = (
 
 CLIENT_OPTIONS: Final[ChannelOptions] = (
     *_COMMON,
-    ("grpc.primary_user_agent", f"magnetar-python/{__version__}"),
     ("grpc.keepalive_time_ms", KEEPALIVE_TIME_MS),
     ("grpc.keepalive_timeout_ms", KEEPALIVE_TIMEOUT_MS),
     ("grpc.http2.ping_timeout_ms", PING_TIMEOUT_MS),

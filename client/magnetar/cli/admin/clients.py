@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+import sys
+from typing import TYPE_CHECKING
+
 from magnetar.admin.connection_values import ClientInfo, ConnectionList
 from magnetar.cli.printing import line, table
+
+if TYPE_CHECKING:
+    from magnetar.admin.topic_values import ProducerStats, TopicStats
 
 
 def client_columns(client: ClientInfo | None) -> dict[str, str]:
@@ -15,6 +21,21 @@ def client_columns(client: ClientInfo | None) -> dict[str, str]:
         "client": " ".join(filter(None, (one.client_id, one.library))),
         "connection": one.connection_id,
     }
+
+
+def producers_by_client(stats: TopicStats) -> list[tuple[ProducerStats, dict[str, int]]]:
+    """Return the producers, each with a column for its partition if that is shown.
+
+    A producer has a row in each partition. On a terminal, the rows of one process stay together.
+    """
+    if not (stats.partitions and sys.stdout.isatty()):
+        return [(producer, {}) for producer in stats.producers]
+    rows = [
+        (producer, {"partition": number})
+        for number, partition in enumerate(stats.partitions)
+        for producer in partition.producers
+    ]
+    return sorted(rows, key=lambda row: row[0].client.client_id if row[0].client else "")
 
 
 def print_publishers(found: ConnectionList) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from magnetar.cli.admin.clients import client_columns, print_publishers
+from magnetar.cli.admin.clients import client_columns, print_publishers, producers_by_client
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
@@ -87,8 +87,9 @@ def _report_producers(stats: TopicStats) -> None:
                     "epoch": producer.epoch,
                     "protocol": producer.protocol or "magnetar",
                     **client_columns(producer.client),
+                    **partition,
                 }
-                for producer in stats.producers
+                for producer, partition in producers_by_client(stats)
             ),
             "",
         )
