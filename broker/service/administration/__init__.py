@@ -24,6 +24,7 @@ Modules, in reading order:
 - `producer_names`: counts and forgets the producer names that are no longer used
 - `placement`: the bookies that store each fragment of a topic's ledgers
 - `stored_messages`: reads messages without consuming them
+- `discard_preview`: counts what a seek or a skip would discard
 - `backlog_analysis`: counts the messages of a backlog that its filter accepts
 - `search`: finds messages by key, content or expression
 - `trace`: reports the state of one message

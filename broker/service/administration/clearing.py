@@ -68,6 +68,15 @@ async def clearing_targets(topic: Topic, resolver: PolicyResolver) -> Targets:
     return targets | dict(zip(_KEYS, waiting, strict=True))
 
 
+def count_cleared(subscription: Subscription, targets: Targets) -> int:
+    """Return the number of messages that `skip_to` would drop for `clearing_targets`."""
+    delayed = 0
+    if _KEYS[0] in targets:
+        waiting = _Waiting(*(targets[key] for key in _KEYS))
+        delayed = max(waiting.messages - subscription.cleared_messages, 0)
+    return delayed + subscription.cursor.unacknowledged_below(targets[""])
+
+
 async def skip_to(topic: Topic, subscription: Subscription, targets: Targets) -> int:
     """Durably drop the messages that `targets` names, and return their number."""
     end = targets.get(subscription.member, targets.get("", 0))

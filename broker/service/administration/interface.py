@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
-from magnetar.admin.backlog_values import BacklogAnalysis
+from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
 from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, RetainedPage
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
@@ -82,6 +82,18 @@ class SubscriptionOperations(Protocol):
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
         """Acknowledge the messages older than `older_than_ms`, and return their number."""
+
+    async def preview_discard(
+        self,
+        topic: str,
+        subscription: str,
+        *,
+        seek_to: Where | None = None,
+        skip: int | None = None,
+        older_than_ms: int | None = None,
+        member: str = "",
+    ) -> DiscardPreview:
+        """Count what a seek, a skip, an expiry or clearing would discard, and change nothing."""
 
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None

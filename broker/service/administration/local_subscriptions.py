@@ -9,10 +9,15 @@ from typing import NamedTuple
 from broker.api.requests import OpenConsumer
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.backlog_analysis import analyze_backlog
-from broker.service.administration.clearing import clearing_targets, skip_to
+from broker.service.administration.clearing import clearing_targets, count_cleared, skip_to
 from broker.service.administration.clients.privacy import (
     may_see_clients,
     subscription_without_clients,
+)
+from broker.service.administration.discard_preview import (
+    preview_seek,
+    preview_skip,
+    sum_of_previews,
 )
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.administration.places import place_of, position_of
@@ -23,7 +28,7 @@ from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.backlog import expire_messages, skip_messages
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
-from magnetar.admin.backlog_values import BacklogAnalysis
+from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.concurrency.shielded import shielded
 from magnetar.enums import InitialPosition
@@ -218,6 +223,29 @@ class LocalSubscriptions:
     ) -> int:
         _, selected = await self._select(topic, subscription, member)
         return await _sum_over(selected, lambda one: expire_messages(one, older_than_ms))
+
+    async def preview_discard(
+        self,
+        topic: str,
+        subscription: str,
+        *,
+        seek_to: Where | None = None,
+        skip: int | None = None,
+        older_than_ms: int | None = None,
+        member: str = "",
+    ) -> DiscardPreview:
+        if sum(change is not None for change in (seek_to, skip, older_than_ms)) > 1:
+            raise InvalidArgument("give only one of seek_to, skip and older_than_ms")
+        owner, selected = await self._select(topic, subscription, member)
+        if seek_to is not None:
+            return sum_of_previews([await preview_seek(owner, one, seek_to) for one in selected])
+        if skip is not None:
+            return sum_of_previews([preview_skip(owner, one, skip) for one in selected])
+        if older_than_ms is not None:
+            counts = [await one.backlog_expiry.count_older_than(older_than_ms) for one in selected]
+            return DiscardPreview(sum(counts))
+        targets = await clearing_targets(owner, self._broker.resolver)
+        return DiscardPreview(sum(count_cleared(one, targets) for one in selected))
 
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None

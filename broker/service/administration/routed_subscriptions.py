@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from broker.service.administration.discard_preview import sum_of_previews
 from broker.service.administration.local_subscriptions import has_consumers
 from broker.service.administration.merging import sum_of_partitions
 from broker.service.administration.operation_values import Proposal
@@ -12,7 +13,7 @@ from broker.service.administration.places import place_of
 from broker.service.administration.routing import Routing
 from broker.service.administration.subscribing import Subscribing
 from broker.topic.state.subscription_name import SEPARATOR
-from magnetar.admin.backlog_values import BacklogAnalysis
+from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
@@ -185,6 +186,31 @@ class RoutedSubscriptions:
                 ),
             )
         )
+
+    async def preview_discard(
+        self,
+        topic: str,
+        subscription: str,
+        *,
+        seek_to: Where | None = None,
+        skip: int | None = None,
+        older_than_ms: int | None = None,
+        member: str = "",
+    ) -> DiscardPreview:
+        if seek_to is not None:
+            await self._refuse_id(topic, seek_to)
+        found = await self._routing.at_subscribed_partitions(
+            topic,
+            lambda owner, name: owner.subscriptions.preview_discard(
+                name,
+                subscription,
+                seek_to=seek_to,
+                skip=skip,
+                older_than_ms=older_than_ms,
+                member=member,
+            ),
+        )
+        return sum_of_previews(found)
 
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None

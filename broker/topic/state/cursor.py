@@ -243,6 +243,16 @@ class Cursor:
                 found |= bits << shift if shift >= 0 else bits >> -shift
         return found & ((1 << count) - 1)
 
+    def unacknowledged_below(self, end: int) -> int:
+        """Return the number of unacknowledged messages before the offset `end`."""
+        if end <= self._floor:
+            return 0
+        acknowledged = 0
+        for chunk, bits in self._chunks.items():
+            if (length := end - (chunk << CHUNK_BITS)) > 0:
+                acknowledged += (bits & full_mask(min(length, CHUNK_ORDINALS))).bit_count()
+        return self.gaps.count(self._floor, end) - acknowledged
+
     def chunks(self) -> list[tuple[int, int]]:
         """Return the acknowledgements beyond the first unacknowledged message.
 

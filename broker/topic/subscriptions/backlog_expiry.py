@@ -123,6 +123,18 @@ class BacklogExpiry:
         self._host.wake()
         return before - self._host.backlog_messages
 
+    async def count_older_than(self, age_ms: int) -> int:
+        """Return the number of messages that `expire_older_than` would discard."""
+        after = await self._log.before_time(self._clock.wall_ms() - age_ms + 1, exact=True)
+        if after == BEFORE_FIRST:
+            return 0
+        end = await self._log.ordinal_after(after)
+        cursor, kept = self._host.cursor, 0
+        for first, mask in self._kept_masks(by_ttl=False).items():
+            if (length := min(mask.bit_length(), end - first)) > 0:
+                kept += (mask & full_mask(length) & ~cursor.mask(first, length)).bit_count()
+        return cursor.unacknowledged_below(end) - kept
+
     def changed(self) -> None:
         """Force the next scan to check the backlog, for example after a policy change."""
         self._quiet_until_ms = 0

@@ -89,15 +89,29 @@ class Positioning:
     ) -> int:
         """Seek to a message, a publish time or one end of the topic, and return the new epoch."""
         async with self.lock:
-            after, floor = await self._consumed_log.readable.locate(
+            after, floor = await self.locate(
                 position, initial, publish_time_ms, inclusive=inclusive
             )
-            is_compacted = self._log.compacted_run is not None
-            if position is None and is_compacted and not self._subscription.consumers:
-                floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
             self._subscription.seeking(floor)
             to_end = position is None and not publish_time_ms and initial is InitialPosition.LATEST
             return await self._subscription.move_to(after, floor, to_end=to_end)
+
+    async def locate(
+        self,
+        position: MessagePosition | None,
+        initial: InitialPosition,
+        publish_time_ms: int,
+        *,
+        inclusive: bool,
+    ) -> tuple[Position, int]:
+        """Return the entry after which a seek continues, and the cursor's new offset."""
+        after, floor = await self._consumed_log.readable.locate(
+            position, initial, publish_time_ms, inclusive=inclusive
+        )
+        is_compacted = self._log.compacted_run is not None
+        if position is None and is_compacted and not self._subscription.consumers:
+            floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
+        return after, floor
 
     async def seek_ordinal(self, floor: int, *, to_end: bool = False) -> None:
         """Seek to the first stored message at or after the offset `floor`."""

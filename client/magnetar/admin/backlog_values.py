@@ -1,4 +1,4 @@
-"""The list of subscriptions by backlog, and the analysis of one backlog."""
+"""The list of subscriptions by backlog, and the analysis and the previews of one backlog."""
 
 from __future__ import annotations
 
@@ -67,3 +67,16 @@ class BacklogAnalysis:
     first_id: MessageId | None = None
     last_id: MessageId | None = None
     is_complete: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DiscardPreview:
+    """What a change of a backlog would do now, summed over partitions and broadcast members.
+
+    Attributes:
+        skipped_messages: The unacknowledged messages that would never be delivered.
+        repeated_messages: The acknowledged messages that a seek would deliver again.
+    """
+
+    skipped_messages: int = 0
+    repeated_messages: int = 0

@@ -157,6 +157,7 @@ METHODS: Final[Mapping[str, Method]] = {
     ),
     "ClearBacklog": Method("subscriptions.clear_backlog", Effect.CHANGE, Audit.YES, Lists.SHORT),
     "ExpireMessages": Method("subscriptions.expire", Effect.CHANGE, Audit.YES, Lists.SHORT),
+    "PreviewDiscard": Method("subscriptions.stats", Effect.READ, Audit.NO, Lists.SHORT),
     "AnalyzeBacklog": Method("subscriptions.peek", Effect.READ, Audit.NO, Lists.SHORT),
     "PeekMessages": Method("subscriptions.peek", Effect.READ, Audit.NO, Lists.SHORT),
     "PrepareOperation": Method("topics.operate", Effect.CHANGE, Audit.NO, Lists.LONG),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 
-from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList
+from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList, DiscardPreview
 from magnetar.admin.codec import id_message, id_of, page_message, read, where_message
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
@@ -131,7 +132,9 @@ class Subscriptions:
         )
         await invoke(self._transport, "DeleteSubscription", request, pb.DoneReply)
 
-    async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
+    async def seek(
+        self, topic: str, subscription: str, where: Where | datetime, *, member: str = ""
+    ) -> None:
         """Move a subscription to another position.
 
         Its consumers stay connected and continue from there.
@@ -139,8 +142,8 @@ class Subscriptions:
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
-            where: The next message to deliver, as a `MessageId`, an `InitialPosition`, or a time in
-                milliseconds since the epoch.
+            where: The next message to deliver, as a `MessageId`, an `InitialPosition`, a datetime,
+                or a time in milliseconds since the epoch.
             member: For a broadcast subscription, one consumer's name. Empty means all consumers.
 
         Raises:
@@ -302,6 +305,50 @@ class Subscriptions:
             member=member,
         )
         return (await invoke(self._transport, "ExpireMessages", request, pb.CountReply)).count
+
+    async def preview_discard(
+        self,
+        topic: str,
+        subscription: str,
+        *,
+        seek_to: Where | None = None,
+        skip: int | None = None,
+        older_than_ms: int | None = None,
+        member: str = "",
+    ) -> DiscardPreview:
+        """Count what `seek`, `skip`, `expire` or `clear_backlog` would discard, and change nothing.
+
+        Give the argument of one of the first three, or none for `clear_backlog`.
+
+        Args:
+            topic: The topic's name.
+            subscription: The subscription's name.
+            seek_to: The position for `seek`.
+            skip: The number of messages for `skip`.
+            older_than_ms: The age for `expire`.
+            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+
+        Returns:
+            The numbers of messages that would be skipped and repeated.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            SubscriptionNotFound: The subscription or member does not exist.
+            InvalidArgument: Several changes are given, or the change itself would be refused.
+            NotSupported: A broker runs an older release.
+        """
+        request = pb.PreviewDiscardRequest(
+            topic=full(topic),
+            subscription=subscription,
+            member=member,
+            seek_to=None if seek_to is None else where_message(seek_to),
+        )
+        if skip is not None:
+            request.skip = count(skip, "skip", MAX_UINT64)
+        if older_than_ms is not None:
+            request.older_than_ms = count(older_than_ms, "older_than_ms", MAX_UINT64)
+        reply = await invoke(self._transport, "PreviewDiscard", request, pb.PreviewDiscardReply)
+        return read(DiscardPreview, reply)
 
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None

@@ -222,6 +222,7 @@ class Subscriptions(_Blocking[AsyncSubscriptions]):
     replicate = _blocking(AsyncSubscriptions.replicate)
     clear_backlog = _blocking(AsyncSubscriptions.clear_backlog)
     expire = _blocking(AsyncSubscriptions.expire)
+    preview_discard = _blocking(AsyncSubscriptions.preview_discard)
     peek = _blocking(AsyncSubscriptions.peek)
     analyze_backlog = _blocking(AsyncSubscriptions.analyze_backlog)
 
@@ -379,3 +380,11 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.bookies = Bookies(admin.bookies, run)
         self.ledgers = Ledgers(admin.ledgers, run)
         self.backups = Backups(admin.backups, run)
+
+
+def run_with(
+    admin: Admin, work: Callable[[asynchronous.Admin], Coroutine[Any, Any, Result]]
+) -> Result:
+    """Run a coroutine with the asynchronous client, for the command line's concurrent calls."""
+    result: Result = admin._run(work(admin._group))
+    return result

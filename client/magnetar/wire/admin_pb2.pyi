@@ -6502,6 +6502,81 @@ class ExpireMessagesRequest(_message.Message):
 Global___ExpireMessagesRequest: _TypeAlias = ExpireMessagesRequest  # noqa: Y015
 
 @_typing.final
+class PreviewDiscardRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    SUBSCRIPTION_FIELD_NUMBER: _builtins.int
+    MEMBER_FIELD_NUMBER: _builtins.int
+    SEEK_TO_FIELD_NUMBER: _builtins.int
+    SKIP_FIELD_NUMBER: _builtins.int
+    OLDER_THAN_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    subscription: _builtins.str
+    member: _builtins.str
+    skip: _builtins.int
+    older_than_ms: _builtins.int
+    @_builtins.property
+    def seek_to(self) -> Global___Where:
+        """At most one of these is set. Without any, the backlog is cleared."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        subscription: _builtins.str = ...,
+        member: _builtins.str = ...,
+        seek_to: Global___Where | None = ...,
+        skip: _builtins.int | None = ...,
+        older_than_ms: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_older_than_ms", b"_older_than_ms", "_skip", b"_skip", "older_than_ms", b"older_than_ms", "seek_to", b"seek_to", "skip", b"skip"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_older_than_ms", b"_older_than_ms", "_skip", b"_skip", "forwarded", b"forwarded", "member", b"member", "older_than_ms", b"older_than_ms", "seek_to", b"seek_to", "skip", b"skip", "subscription", b"subscription", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__older_than_ms: _TypeAlias = _typing.Literal["older_than_ms"]  # noqa: Y015
+    _WhichOneofArgType__older_than_ms: _TypeAlias = _typing.Literal["_older_than_ms", b"_older_than_ms"]  # noqa: Y015
+    _WhichOneofReturnType__skip: _TypeAlias = _typing.Literal["skip"]  # noqa: Y015
+    _WhichOneofArgType__skip: _TypeAlias = _typing.Literal["_skip", b"_skip"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__older_than_ms) -> _WhichOneofReturnType__older_than_ms | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__skip) -> _WhichOneofReturnType__skip | None: ...
+
+Global___PreviewDiscardRequest: _TypeAlias = PreviewDiscardRequest  # noqa: Y015
+
+@_typing.final
+class PreviewDiscardReply(_message.Message):
+    """The fields are those of `DiscardPreview` in magnetar.admin.backlog_values."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
+    REPEATED_MESSAGES_FIELD_NUMBER: _builtins.int
+    skipped_messages: _builtins.int
+    repeated_messages: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        skipped_messages: _builtins.int = ...,
+        repeated_messages: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "repeated_messages", b"repeated_messages", "skipped_messages", b"skipped_messages"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PreviewDiscardReply: _TypeAlias = PreviewDiscardReply  # noqa: Y015
+
+@_typing.final
 class PeekMessagesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -494,6 +494,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.ExpireMessagesRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
                 _registered_method=True)
+        self.PreviewDiscard = channel.unary_unary(
+                '/magnetar.v1.Admin/PreviewDiscard',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.PreviewDiscardRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.PreviewDiscardReply.FromString,
+                _registered_method=True)
         self.PeekMessages = channel.unary_unary(
                 '/magnetar.v1.Admin/PeekMessages',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.PeekMessagesRequest.SerializeToString,
@@ -1540,6 +1545,13 @@ class AdminServicer(object):
 
     def ExpireMessages(self, request, context):
         """Acknowledges old messages without consuming them, and returns their number.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def PreviewDiscard(self, request, context):
+        """Counts what a seek, a skip, an expiry or clearing the backlog would discard. It changes nothing.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2608,6 +2620,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ExpireMessages,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.ExpireMessagesRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.CountReply.SerializeToString,
+            ),
+            'PreviewDiscard': grpc.unary_unary_rpc_method_handler(
+                    servicer.PreviewDiscard,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.PreviewDiscardRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.PreviewDiscardReply.SerializeToString,
             ),
             'PeekMessages': grpc.unary_unary_rpc_method_handler(
                     servicer.PeekMessages,
@@ -5554,6 +5571,33 @@ class Admin(object):
             '/magnetar.v1.Admin/ExpireMessages',
             magnetar_dot_wire_dot_admin__pb2.ExpireMessagesRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.CountReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def PreviewDiscard(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/PreviewDiscard',
+            magnetar_dot_wire_dot_admin__pb2.PreviewDiscardRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.PreviewDiscardReply.FromString,
             options,
             channel_credentials,
             insecure,

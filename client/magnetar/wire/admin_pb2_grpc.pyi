@@ -163,6 +163,8 @@ class AdminStub:
     """Acknowledges the whole backlog without consuming it, and returns its number of messages."""
     ExpireMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]
     """Acknowledges old messages without consuming them, and returns their number."""
+    PreviewDiscard: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PreviewDiscardRequest, _admin_pb2.PreviewDiscardReply]
+    """Counts what a seek, a skip, an expiry or clearing the backlog would discard. It changes nothing."""
     PeekMessages: _grpc.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]
     """Returns the next unacknowledged messages without consuming them."""
     AnalyzeBacklog: _grpc.UnaryUnaryMultiCallable[_admin_pb2.AnalyzeBacklogRequest, _admin_pb2.AnalyzeBacklogReply]
@@ -437,6 +439,8 @@ class AdminAsyncStub(AdminStub):
     """Acknowledges the whole backlog without consuming it, and returns its number of messages."""
     ExpireMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.ExpireMessagesRequest, _admin_pb2.CountReply]  # type: ignore[assignment]
     """Acknowledges old messages without consuming them, and returns their number."""
+    PreviewDiscard: _aio.UnaryUnaryMultiCallable[_admin_pb2.PreviewDiscardRequest, _admin_pb2.PreviewDiscardReply]  # type: ignore[assignment]
+    """Counts what a seek, a skip, an expiry or clearing the backlog would discard. It changes nothing."""
     PeekMessages: _aio.UnaryUnaryMultiCallable[_admin_pb2.PeekMessagesRequest, _admin_pb2.PeekMessagesReply]  # type: ignore[assignment]
     """Returns the next unacknowledged messages without consuming them."""
     AnalyzeBacklog: _aio.UnaryUnaryMultiCallable[_admin_pb2.AnalyzeBacklogRequest, _admin_pb2.AnalyzeBacklogReply]  # type: ignore[assignment]
@@ -1260,6 +1264,14 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.CountReply, _abc.Awaitable[_admin_pb2.CountReply]]:
         """Acknowledges old messages without consuming them, and returns their number."""
+
+    @_abc_1.abstractmethod
+    def PreviewDiscard(
+        self,
+        request: _admin_pb2.PreviewDiscardRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.PreviewDiscardReply, _abc.Awaitable[_admin_pb2.PreviewDiscardReply]]:
+        """Counts what a seek, a skip, an expiry or clearing the backlog would discard. It changes nothing."""
 
     @_abc_1.abstractmethod
     def PeekMessages(

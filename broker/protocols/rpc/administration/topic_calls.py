@@ -239,6 +239,19 @@ class TopicCalls:
             request.topic, request.subscription, request.older_than_ms, member=request.member
         )
 
+    async def PreviewDiscard(
+        self, request: pb.PreviewDiscardRequest, reply: pb.PreviewDiscardReply
+    ) -> None:
+        found = await self._for(request).subscriptions.preview_discard(
+            request.topic,
+            request.subscription,
+            seek_to=where_of(request.seek_to) if request.HasField("seek_to") else None,
+            skip=request.skip if request.HasField("skip") else None,
+            older_than_ms=request.older_than_ms if request.HasField("older_than_ms") else None,
+            member=request.member,
+        )
+        fill(reply, found)
+
     async def AnalyzeBacklog(
         self, request: pb.AnalyzeBacklogRequest, reply: pb.AnalyzeBacklogReply
     ) -> None:
