@@ -235,8 +235,8 @@ def test_processes_are_listed(shell: Shell) -> None:
         "schedule cancel x scheduled:1:2:-1:0",
     ],
 )
-def test_what_destroys_asks_for_yes(line: str) -> None:
-    error = Shell("magnetar://127.0.0.1:1").error(line)
+def test_what_destroys_asks_for_yes(shell: Shell, line: str) -> None:
+    error = shell.error(line)
 
     assert isinstance(error, InvalidArgument) and "--yes" in str(error)
 
@@ -314,8 +314,8 @@ def test_every_command_has_help() -> None:
         assert done.exit_code == 0 and "Commands:" in done.stdout, noun
 
 
-def test_policies_say_whom_they_concern(shell: Shell, url: str) -> None:
-    publish(url, "orders", b"x")
+def test_policies_say_whom_they_concern(shell: Shell) -> None:
+    shell.text("topics create orders")
 
     everywhere = shell.run("policies set retention_minutes=1h")
     meant = shell.run("policies set retention_minutes=1h --cluster")
@@ -338,7 +338,7 @@ def test_a_topic_that_is_not_there_yet_is_reported(shell: Shell, url: str, verb:
     assert "there is no topic persistent://public/default/ordres yet; did you mean orders?" in (
         done.stderr
     )
-    assert "there is" not in shell.run(f"policies {verb} --topic orders").stderr
+    assert "there is no topic" not in shell.run(f"policies {verb} --topic orders").stderr
 
 
 def test_a_size_beside_no_time_at_all_is_reported(shell: Shell) -> None:

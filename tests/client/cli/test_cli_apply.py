@@ -9,6 +9,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -18,6 +19,7 @@ from typer.testing import CliRunner, Result
 from broker.node import BrokerNode
 from magnetar import Client, ConsumerType
 from magnetar.admin.topics import Topics
+from magnetar.cli.admin import discards
 from magnetar.cli.app import app
 from magnetar.cli.resources.commands import apply
 from magnetar.errors import OperationTimeout, ResourceInUse
@@ -304,6 +306,28 @@ async def test_policies_that_reach_a_new_peer_need_the_option() -> None:
         file = sales(f"policies: {{{both}, message_ttl_ms: 1h}}")
         await empty.apply(file, "--allow-discard")
         assert not (await empty.apply(file))["changes"]
+
+
+async def test_a_file_that_discards_says_how_many_and_waits_on_a_terminal(site: Site) -> None:
+    await site.apply(sales("topics: {orders: {subscriptions: [s]}}"))
+    async with client(site.node, "root") as root:
+        await (await root.create_producer(ORDERS)).send(b"kept")
+    file, before = sales("policies: {message_ttl_ms: 1h}"), await site.export()
+    tty = SimpleNamespace(isatty=lambda: True)
+
+    assert (await site.apply(file, result="refused"))["messages_at_risk"] == 1
+    with (
+        patch.object(discards, "sys", SimpleNamespace(stdin=tty, stderr=tty)),
+        patch("magnetar.cli.resources.commands._pause", side_effect=KeyboardInterrupt),
+    ):
+        stopped = await site.run("apply", "-", "--allow-discard", file=file)
+        assert await site.export() == before
+        done = await site.run("apply", "-", "--allow-discard", "--yes", file=file)
+
+    assert (stopped.exit_code, done.exit_code) == (130, 0)
+    assert "about to set policies of namespace shop/sales" in stopped.stderr
+    assert "this file can discard up to 1 message" in stopped.stderr
+    assert "these changes can discard up to 1 message" in done.stderr
 
 
 async def test_a_first_subscription_gets_the_stored_messages(site: Site) -> None:

@@ -5,6 +5,8 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `group`: the command group, which imports the other modules on first use.
 - `commands`: registers the subcommands.
 - `arguments`: shared options and the confirmation prompt.
+- `discards`: says how many messages a command discards. `policy_discards` and `queue_discards`
+  find those of new policies.
 - `clients`: who the producers and consumers in statistics are.
 - `paging`: the options of long lists.
 - `tenants`, `namespaces`, `policies`: tenants, namespaces and their policies.
@@ -13,6 +15,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `devices`: MQTT sessions and retained messages.
 - `users`: stored users. `user_files` reads the files that it imports.
 - `topics`, `subscriptions`, `messages`, `schedule`, `schemas`: topics and their content.
+- `other_namespaces`: names the namespaces that `topics list` has left out.
 - `seeking`: moves a subscription, and describes the effect.
 - `groups`: Kafka's consumer groups and share groups.
 - `exchanges`, `queues`: exchanges, bindings and queues.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated
 
 import typer
@@ -15,9 +16,14 @@ from magnetar.cli.admin.arguments import (
     RoutingKey,
     Yes,
     administration,
-    confirm,
+)
+from magnetar.cli.admin.discards import (
+    confirm_discard,
+    count,
+    report_deletion,
 )
 from magnetar.cli.admin.paging import note_on
+from magnetar.cli.admin.queue_discards import delayed_in_exchange
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
@@ -125,10 +131,15 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete an exchange with its bindings and its delayed messages."""
-    confirm(yes, f"deletes {exchange} with its bindings and delayed messages", exchange)
     with administration(url) as admin:
+        delayed = partial(delayed_in_exchange, admin, exchange, namespace)
+        what = f"deletes {exchange} with its bindings and delayed messages"
+        confirm_discard(yes, what, exchange, delayed)
+        discarded = count(delayed)
         admin.exchanges.delete(exchange, if_unused=if_unused, namespace=namespace)
-    report_change(output, f"deleted exchange {exchange}", namespace=namespace, exchange=exchange)
+    report_deletion(
+        output, f"deleted exchange {exchange}", discarded, namespace=namespace, exchange=exchange
+    )
 
 
 @app.command()

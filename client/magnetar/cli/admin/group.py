@@ -49,5 +49,5 @@ def _admin() -> None:
     """Administer topics, subscriptions, policies and clusters.
 
     Any broker can serve any command. Results are printed as text, or with --json or -o yaml.
-    Commands that delete or skip messages ask for confirmation unless --yes is given.
+    Commands that delete or skip messages say how many, and ask unless --yes is given.
     """

@@ -8,6 +8,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from magnetar.cli.admin.arguments import NamespaceOption, Yes, administration, confirm
+from magnetar.cli.admin.discards import (
+    Count,
+    confirm_discard,
+    count,
+    report_deletion,
+)
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -17,7 +23,6 @@ from magnetar.cli.printing import (
     dump,
     line,
     record,
-    report_change,
     table,
     when,
 )
@@ -234,7 +239,14 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a group that has no members, with its offsets."""
-    confirm(yes, f"deletes group {group} of {namespace}, and gives up its backlog", group)
     with administration(url) as admin:
+
+        def lag() -> Count:
+            found = admin.groups.get(group, namespace=namespace)
+            is_partial = any(one.problem for one in found.partitions)
+            return Count(found.lag, "at least" if is_partial else "")
+
+        confirm_discard(yes, f"deletes group {group} of {namespace} with its backlog", group, lag)
+        discarded = count(lag)
         admin.groups.delete(group, namespace=namespace)
-    report_change(output, f"deleted group {group}", namespace=namespace, group=group)
+    report_deletion(output, f"deleted group {group}", discarded, namespace=namespace, group=group)

@@ -92,7 +92,11 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a namespace that has no topics."""
-    confirm(yes, f"deletes the namespace {namespace}", namespace)
+    confirm(
+        yes,
+        f"deletes the namespace {namespace} if it has no topics, which discards no messages",
+        namespace,
+    )
     with administration(url) as admin:
         admin.namespaces.delete(namespace)
     report_change(output, f"deleted namespace {namespace}", namespace=namespace)

@@ -11,10 +11,15 @@ import typer
 
 from magnetar.admin.policy_text import format_policy_value, policy_changes
 from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
+from magnetar.cli.admin.discards import (
+    Count,
+    NoPause,
+    announce_and_wait,
+)
 from magnetar.cli.connected import similar_topic_hint
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import dump, table
+from magnetar.cli.printing import dump, note, table
 from magnetar.errors import InvalidArgument, MagnetarError, TopicNotFound
 from magnetar.topic import TopicName
 
@@ -41,6 +46,7 @@ def set_policies(
     cluster: Annotated[
         bool, typer.Option("--cluster", help="Change the whole cluster, which is also the default.")
     ] = False,
+    yes: NoPause = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -48,6 +54,9 @@ def set_policies(
 
     Durations and sizes may have a unit, such as 7d or 10GB. `magnetar admin policies effective`
     lists the names. The command prints all policies of that cluster, namespace or topic.
+
+    If the change can discard stored messages, the command first says how many. On a terminal, it
+    then leaves ten seconds for Ctrl-C.
 
     \b
     magnetar admin policies set retention_minutes=7d --namespace shop/orders
@@ -62,7 +71,10 @@ def set_policies(
         raise InvalidArgument(f"{changes[0]!r} is not NAME=VALUE; write {flag} before it")
     wanted = policy_changes(changes)
     with administration(url) as admin:
+        at_risk = _announce_discards(admin, wanted, namespace=namespace, topic=topic, yes=yes)
         found = admin.policies.set(wanted, namespace=namespace, topic=topic)
+        if at_risk is not None:
+            note(f"the change is made, and can discard {at_risk}")
         _warn_if_missing(admin, topic)
     if not (cluster or namespace or topic):
         typer.echo(
@@ -73,6 +85,41 @@ def set_policies(
     if found.get("retention_minutes") == 0 and int(found.get("retention_bytes", 0)) > 0:
         typer.echo("retention_bytes keeps nothing while retention_minutes is 0", err=True)
     _show(found, output)
+
+
+def _announce_discards(
+    admin: Admin,
+    changes: Mapping[str, int | bool | str | None],
+    *,
+    namespace: str,
+    topic: str,
+    yes: bool,
+) -> Count | None:
+    """Say what the change can discard, and return that number, or None if there is nothing."""
+    from magnetar.admin.sync import run_with
+    from magnetar.cli.admin.policy_discards import at_risk_of_policies
+
+    found = run_with(
+        admin,
+        lambda inner: at_risk_of_policies(
+            inner, changes, namespace=namespace, topic=topic, yes=yes
+        ),
+    )
+    if found.is_empty:
+        return None
+    level = (
+        f"topic {topic}"
+        if topic
+        else f"namespace {namespace}"
+        if namespace
+        else "the whole cluster"
+    )
+    announce_and_wait(
+        f"this changes the policies of {level}, and can discard {found.total}",
+        found.details,
+        yes=yes,
+    )
+    return found.total
 
 
 def _warn_if_missing(admin: Admin, topic: str) -> None:

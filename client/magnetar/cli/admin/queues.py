@@ -9,8 +9,14 @@ import typer
 
 from magnetar.admin.exchange_values import QueueDefaults, QueueList, QueuePolicy, QueueSummary
 from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageInfo, PageRequest
-from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration, confirm
+from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration
+from magnetar.cli.admin.discards import (
+    NoPause,
+    announce_and_wait,
+    confirm_discard,
+)
 from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
+from magnetar.cli.admin.queue_discards import losses_of_policy
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
@@ -182,8 +188,13 @@ def purge(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete the messages that wait for a consumer."""
-    confirm(yes, f"deletes the waiting messages of {queue}", queue)
     with administration(url) as admin:
+        confirm_discard(
+            yes,
+            f"deletes the waiting messages of {queue}",
+            queue,
+            lambda: admin.queues.get(queue, namespace=namespace).messages,
+        )
         count = admin.queues.purge(queue, namespace=namespace)
     report_result(
         output,
@@ -208,8 +219,13 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a queue with its messages and bindings."""
-    confirm(yes, f"deletes {queue} with its messages and bindings", queue)
     with administration(url) as admin:
+
+        def stored() -> int:
+            found = admin.queues.get(queue, namespace=namespace)
+            return found.messages + found.unacknowledged
+
+        confirm_discard(yes, f"deletes {queue} with its messages and bindings", queue, stored)
         count = admin.queues.delete(
             queue, if_unused=if_unused, if_empty=if_empty, namespace=namespace
         )
@@ -256,6 +272,7 @@ def set_policy(
         int, typer.Option(help="The matching policy with the highest applies.")
     ] = 0,
     operator: Operator = False,
+    yes: NoPause = False,
     namespace: NamespaceOption = "public/default",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -267,6 +284,8 @@ def set_policy(
     """
     policy = QueuePolicy(name, pattern, parse_table(rules), apply_to, priority, operator)
     with administration(url) as admin:
+        if losses := losses_of_policy(admin, policy, namespace):
+            announce_and_wait(f"this policy of {namespace} discards messages", losses, yes=yes)
         admin.queues.set_policy(policy, namespace=namespace)
     report_change(output, f"set policy {name}", namespace=namespace, policy=name)
 

@@ -103,7 +103,7 @@ def cancel(
     magnetar admin schedule cancel orders scheduled:9:0:-1:0 --yes
     """
     wanted = scheduled_id(id)
-    confirm(yes, f"cancels {id} of {topic}", id)
+    confirm(yes, f"cancels {id} of {topic}, which discards 1 message", id)
     with administration(url) as admin:
         _print_outcome(admin.schedule.cancel(topic, wanted), "cancelled", output)
 

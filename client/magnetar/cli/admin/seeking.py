@@ -1,12 +1,16 @@
-"""Moves a subscription, and describes what that did to its backlog."""
+"""Moves a subscription, and describes what that does to its backlog."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, NamedTuple
 
+from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, upper_bound
+from magnetar.cli.connected import now_ms
 from magnetar.cli.printing import counted
-from magnetar.errors import MagnetarError
+from magnetar.enums import InitialPosition
+from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
@@ -15,35 +19,94 @@ if TYPE_CHECKING:
 _RETENTION: Final = "the policy retention_minutes keeps consumed ones for a replay"
 
 
-def seek_and_describe(
-    admin: Admin, topic: str, subscription: str, place: Where, *, member: str
-) -> list[str]:
-    """Seek, and return sentences about the effect. Only a failure of the seek itself is raised."""
-    before = None
-    with suppress(MagnetarError):
-        before = admin.subscriptions.stats(topic, subscription, member=member)
-    admin.subscriptions.seek(topic, subscription, place, member=member)
-    sentences: list[str] = []
-    if before is None:
+class SeekEffect(NamedTuple):
+    """The messages that a seek discards and repeats. An older broker does not count the latter."""
+
+    discarded: Count
+    repeated: int | None
+
+    def __str__(self) -> str:
+        repeats = "" if self.repeated is None else f" and repeats {self.repeated}"
+        return f"discards {self.discarded}{repeats}"
+
+
+@dataclass(frozen=True, slots=True)
+class Seek:
+    """A seek that has not been made yet."""
+
+    admin: Admin
+    topic: str
+    subscription: str
+    place: Where
+    member: str
+
+    def preview(self, *, no_discard: bool) -> SeekEffect:
+        """Count the effect. With `no_discard`, raise an error unless it discards nothing."""
+        try:
+            found = self.admin.subscriptions.preview_discard(
+                self.topic, self.subscription, seek_to=self.place, member=self.member
+            )
+            effect = SeekEffect(Count(found.skipped_messages), found.repeated_messages)
+        except MagnetarError as error:
+            if is_unreachable(error) or (no_discard and not isinstance(error, NotSupported)):
+                raise
+            effect = SeekEffect(upper_bound(self._most_discarded), None)
+        if no_discard:
+            self._refuse_to_discard(effect)
+        return effect
+
+    def _most_discarded(self) -> int:
+        stats = self.admin.subscriptions.stats(self.topic, self.subscription, member=self.member)
+        return 0 if self.place is InitialPosition.Earliest else backlog_of(stats)
+
+    def _refuse_to_discard(self, effect: SeekEffect) -> None:
+        if effect.discarded.exact is None:
+            raise NotSupported(
+                f"--no-discard refuses this seek: it {effect}, and a broker of an older release"
+                " cannot count them exactly; upgrade it, or seek to earliest"
+            )
+        if effect.discarded.messages:
+            raise InvalidArgument(
+                f"--no-discard refuses this seek: it discards {effect.discarded} of the backlog;"
+                " seek to an earlier position, or let the consumers catch up first"
+            )
+        is_future = isinstance(self.place, int) and self.place > now_ms()
+        if is_future or self.place is InitialPosition.Latest:
+            raise InvalidArgument(
+                "--no-discard refuses this seek: it discards the messages that arrive meanwhile;"
+                " seek to a position in the past"
+            )
+
+    def make(self, effect: SeekEffect) -> list[str]:
+        """Seek, and return sentences about the effect. Only a failure of the seek is raised."""
+        subscriptions, topic, name = self.admin.subscriptions, self.topic, self.subscription
+        before = None
+        with suppress(MagnetarError):
+            before = subscriptions.stats(topic, name, member=self.member).backlog_messages
+        subscriptions.seek(topic, name, self.place, member=self.member)
+        sentences = [f"this {effect}"]
+        if before is None:
+            return sentences
+        with suppress(MagnetarError):
+            stats = subscriptions.stats(topic, name, member=self.member)
+            after = stats.backlog_messages
+            sentences.append(_backlog_change(before, after, effect, bool(stats.consumers)))
+            stored = self.admin.topics.stats(topic).messages
+            if not stored:
+                sentences.append(f"the topic stores no messages; {_RETENTION}")
+            elif stored == after:
+                sentences.append("these are all messages that the topic still stores")
         return sentences
-    with suppress(MagnetarError):
-        after = admin.subscriptions.stats(topic, subscription, member=member)
-        change = after.backlog_messages - before.backlog_messages
-        backlog = (
-            f"its backlog went from {before.backlog_messages} to"
-            f" {counted(after.backlog_messages, 'message')}"
-        )
-        if after.consumers:
-            sentences.append(f"{backlog}, not counting what its consumers have acknowledged since")
-        elif change > 0:
-            sentences.append(f"{backlog}, so {change} will be delivered again")
-        elif change < 0:
-            sentences.append(f"{backlog}, so it skips {-change}")
-        else:
-            sentences.append(f"its backlog stays at {counted(after.backlog_messages, 'message')}")
-        stored = admin.topics.stats(topic).messages
-        if not stored:
-            sentences.append(f"the topic stores no messages; {_RETENTION}")
-        elif stored == after.backlog_messages:
-            sentences.append("these are all messages that the topic still stores")
-    return sentences
+
+
+def _backlog_change(before: int, after: int, effect: SeekEffect, is_consumed: bool) -> str:
+    backlog = f"its backlog went from {before} to {counted(after, 'message')}"
+    if is_consumed:
+        return f"{backlog}, not counting what its consumers have acknowledged since"
+    if before == after:
+        return f"its backlog stays at {counted(after, 'message')}"
+    if effect.discarded.messages and effect.repeated:  # the difference is neither number
+        return backlog
+    if after > before:
+        return f"{backlog}, so {after - before} will be delivered again"
+    return f"{backlog}, so it skips {before - after}"

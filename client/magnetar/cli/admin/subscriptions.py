@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Annotated
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -17,9 +18,15 @@ from magnetar.cli.admin.arguments import (
     confirm,
     creating,
 )
+from magnetar.cli.admin.discards import (
+    backlog_of,
+    confirm_discard,
+    count,
+    report_deletion,
+)
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
-from magnetar.cli.admin.seeking import seek_and_describe
+from magnetar.cli.admin.seeking import Seek
 from magnetar.cli.admin.topic_report import report_subscription
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
@@ -37,6 +44,9 @@ from magnetar.cli.printing import (
 from magnetar.errors import MagnetarError
 from magnetar.quantity import SPAN_EXAMPLES
 
+if TYPE_CHECKING:
+    from magnetar.admin.sync import Admin
+
 app = typer.Typer(
     help="Manage subscriptions, see backlogs and replay messages.",
     no_args_is_help=True,
@@ -53,6 +63,36 @@ def _print_skipped(messages: int, output: Format) -> None:
 def _named(topic: str, subscription: str, member: str) -> str:
     of = f"subscription {subscription} of {topic}"
     return f"member {member} of {of}" if member else of
+
+
+def _backlog(admin: Admin, topic: str, subscription: str, member: str) -> int:
+    return backlog_of(admin.subscriptions.stats(topic, subscription, member=member))
+
+
+def _confirm_skipping(
+    admin: Admin,
+    yes: bool,
+    what: str,
+    topic: str,
+    subscription: str,
+    *,
+    member: str,
+    skip: int | None = None,
+    older_than_ms: int | None = None,
+) -> None:
+    def exactly() -> int:
+        return admin.subscriptions.preview_discard(
+            topic, subscription, skip=skip, older_than_ms=older_than_ms, member=member
+        ).skipped_messages
+
+    def at_most() -> int:
+        if skip is None:
+            return _backlog(admin, topic, subscription, member)
+        stats = admin.subscriptions.stats(topic, subscription, member=member)
+        limit = skip * max(admin.topics.get(topic).partitions, 1)
+        return sum(min(one.backlog_messages, limit) for one in stats.members or (stats,))
+
+    confirm_discard(yes, what, subscription, exactly, at_most=at_most)
 
 
 @app.command()
@@ -189,12 +229,17 @@ def delete(
     \b
     magnetar admin subscriptions delete prices caches --member cache-7 --yes
     """
-    confirm(yes, f"deletes {_named(topic, subscription, member)}", subscription)
     with administration(url) as admin:
+        backlog = partial(_backlog, admin, topic, subscription, member)
+        confirm_discard(
+            yes, f"deletes {_named(topic, subscription, member)}", subscription, backlog
+        )
+        discarded = count(backlog)
         admin.subscriptions.delete(topic, subscription, force, member=member)
-    report_change(
+    report_deletion(
         output,
         f"deleted {_named(topic, subscription, member)}",
+        discarded,
         topic=topic,
         subscription=subscription,
         member=member,
@@ -221,8 +266,8 @@ def skip(
     """
     next_ones = counted(messages, "message")
     what = f"skips the next {next_ones} of {_named(topic, subscription, member)}"
-    confirm(yes, what, subscription)
     with administration(url) as admin:
+        _confirm_skipping(admin, yes, what, topic, subscription, member=member, skip=messages)
         _print_skipped(
             admin.subscriptions.skip(topic, subscription, messages, member=member), output
         )
@@ -240,8 +285,8 @@ def clear_backlog(
 ) -> None:
     """Skip the whole backlog."""
     what = f"skips the whole backlog of {_named(topic, subscription, member)}"
-    confirm(yes, what, subscription)
     with administration(url) as admin:
+        _confirm_skipping(admin, yes, what, topic, subscription, member=member)
         _print_skipped(
             admin.subscriptions.clear_backlog(topic, subscription, member=member), output
         )
@@ -275,8 +320,10 @@ def expire(
     oldest_ms = age_ms(older_than)
     unit = " ms" if older_than.isdigit() else ""
     what = f"skips messages of {_named(topic, subscription, member)} older than {older_than}{unit}"
-    confirm(yes, what, subscription)
     with administration(url) as admin:
+        _confirm_skipping(
+            admin, yes, what, topic, subscription, member=member, older_than_ms=oldest_ms
+        )
         _print_skipped(
             admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), output
         )
@@ -289,27 +336,36 @@ def seek(
     subscription: Subscription,
     position: Annotated[str, typer.Argument(metavar="WHERE", help=f"New position: {WHERE}.")],
     member: Member = "",
+    no_discard: Annotated[
+        bool,
+        typer.Option("--no-discard", help="Fail if unacknowledged messages would be discarded."),
+    ] = False,
     yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Move a subscription, to replay or skip messages.
 
-    Its consumers stay connected and continue from there.
+    Its consumers stay connected and continue from there. Unacknowledged messages before the new
+    position are discarded, so use --no-discard for a replay.
 
     \b
+    magnetar admin subscriptions seek orders billing 2h --no-discard
     magnetar admin subscriptions seek orders billing earliest --yes
     magnetar admin subscriptions seek orders billing 2026-01-31T09:30 --yes
     magnetar admin subscriptions seek orders billing 17:0:-1:0 --yes
     magnetar admin subscriptions seek clicks-partition-2 billing offset:40 --yes
     """
     wanted = where(position)
-    confirm(yes, f"moves {_named(topic, subscription, member)} to {position}", subscription)
+    what = f"{_named(topic, subscription, member)} to {position}"
     with administration(url) as admin:
-        effects = seek_and_describe(
-            admin, topic, subscription, resolved(admin, topic, wanted), member=member
-        )
-    moved = f"moved {_named(topic, subscription, member)} to {position}"
+        planned = Seek(admin, topic, subscription, resolved(admin, topic, wanted), member)
+        effect = planned.preview(no_discard=no_discard)
+        if not yes:
+            confirm(yes, f"moves {what}, which {effect}", subscription)
+            effect = planned.preview(no_discard=no_discard)  # the answer may have taken long
+        effects = planned.make(effect)
+    moved = f"moved {what}"
     report_change(
         output,
         "; ".join([moved, *effects]),
@@ -317,6 +373,8 @@ def seek(
         subscription=subscription,
         member=member,
         position=position,
+        skipped_messages=effect.discarded.exact,
+        repeated_messages=effect.repeated,
     )
 
 

@@ -89,7 +89,11 @@ def delete(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete a tenant that has no namespaces."""
-    confirm(yes, f"deletes the tenant {tenant}", tenant)
+    confirm(
+        yes,
+        f"deletes the tenant {tenant} if it has no namespaces, which discards no messages",
+        tenant,
+    )
     with administration(url) as admin:
         admin.tenants.delete(tenant)
     report_change(output, f"deleted tenant {tenant}", tenant=tenant)

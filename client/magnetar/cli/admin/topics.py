@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import time
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,14 +10,24 @@ import typer
 
 from magnetar.cli import completion
 from magnetar.cli.admin.arguments import IfNotExists, Yes, administration, confirm, creating
+from magnetar.cli.admin.discards import (
+    Count,
+    confirm_discard,
+    count,
+    report_deletion,
+    stored_in,
+)
+from magnetar.cli.admin.other_namespaces import other_namespaces_hint
 from magnetar.cli.admin.topic_report import report, report_placement, report_space
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, Properties, ServiceUrl, Topic, pairs
+from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.parsing.times import age_ms
 from magnetar.cli.printing import (
     counted,
     dump,
     names,
+    note,
     record,
     report_change,
     report_result,
@@ -121,6 +132,7 @@ def resize(
 @app.command("list")
 @with_json_switch
 def list_topics(
+    context: typer.Context,
     namespace: Annotated[
         str,
         typer.Argument(
@@ -168,8 +180,15 @@ def list_topics(
             page = some.next_page
             if not page or (limit and len(found) >= limit):
                 break
+        others = ""
+        is_read = not output.structured and (not found or sys.stdout.isatty())
+        if is_read and source_of(context, "namespace") == "DEFAULT":
+            others = other_namespaces_hint(admin, namespace)
     found = found[:limit] if limit else found
-    dump(output, found) if output.structured else table(found, "no topics")
+    none = f"no topics in {namespace}{f' match {pattern}' if pattern else ''}{others}"
+    dump(output, found) if output.structured else table(found, none)
+    if found and others:
+        note(f"these are the topics of {namespace}{others}")
     if unreachable:
         typer.echo(
             "the list lacks the non-persistent topics of these unreachable brokers:"
@@ -254,8 +273,13 @@ def truncate(
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Delete all messages of a topic, consumed or not."""
-    confirm(yes, f"deletes all messages of {topic}", topic)
     with administration(url) as admin:
+        confirm_discard(
+            yes,
+            f"deletes all messages of {topic}",
+            topic,
+            lambda: stored_in(admin.topics.stats(topic), with_delayed=False),
+        )
         deleted = admin.topics.truncate(topic)
     if output.structured:
         dump(output, {"messages": deleted})
@@ -403,7 +427,12 @@ def delete(
     \b
     magnetar admin topics delete orders --force --yes
     """
-    confirm(yes, f"deletes the topic {topic}", topic)
     with administration(url) as admin:
+
+        def stored() -> Count:
+            return stored_in(admin.topics.stats(topic), with_delayed=True)
+
+        confirm_discard(yes, f"deletes the topic {topic}", topic, stored)
+        discarded = count(stored)
         admin.topics.delete(topic, force, allow_internal=allow_internal)
-    report_change(output, f"deleted topic {topic}", topic=topic)
+    report_deletion(output, f"deleted topic {topic}", discarded, topic=topic)

@@ -11,20 +11,21 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from magnetar.cli.admin.discards import INTERRUPTED_STATUS, Count, NoPause, announce, will_pause
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
-from magnetar.cli.printing import counted, dump, line
+from magnetar.cli.printing import counted, dump, line, note
 from magnetar.cli.terminal import write_exactly
 from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
+    from magnetar.admin.admin import Admin
     from magnetar.admin.resource_document import Document
     from magnetar.cli.resources.applying import Step
     from magnetar.cli.resources.yaml_file import LineRemark, ResourceFile
 
 SHOWN_DISCARDS: Final = 20
-INTERRUPTED_STATUS: Final = 130
 
 
 def export(
@@ -83,6 +84,7 @@ def apply(
             "--allow-discard", help="Allow changes that can discard messages, such as a new TTL."
         ),
     ] = False,
+    yes: NoPause = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -112,6 +114,7 @@ def apply(
         file=_read(file),
         dry_run=dry_run,
         allow_discard=allow_discard,
+        yes=yes,
         output=output,
     )
     try:
@@ -125,6 +128,13 @@ def apply(
     run.report(run.result)
     if run.result not in ("planned", "applied"):
         raise typer.Exit(1)
+
+
+async def _pause(seconds: float) -> None:
+    """Wait in the event loop, where Ctrl-C cancels the task."""
+    import asyncio
+
+    await asyncio.sleep(seconds)
 
 
 def _read(file: Path) -> ResourceFile:
@@ -145,9 +155,11 @@ class _Run:
     file: ResourceFile
     dry_run: bool
     allow_discard: bool
+    yes: bool
     output: Format
     steps: list[Step] = field(default_factory=list)
     discards: list[LineRemark] = field(default_factory=list)
+    at_risk: Count = field(default_factory=lambda: Count(0))
 
     @property
     def result(self) -> str:
@@ -170,8 +182,22 @@ class _Run:
             self.steps = prepare_steps(client.admin, plan, self.file.document)
             self.file.mistakes.extend(self.file.located(plan.mistakes))
             self.discards = self.file.located(plan.discards)
+            if self.discards and not self.file.mistakes:
+                await self._count_discards(client.admin)
             if self.result == "incomplete":
                 await make_steps(self.steps, on_done=self._print_step)
+
+    async def _count_discards(self, admin: Admin) -> None:
+        from magnetar.cli.admin.policy_discards import at_risk
+
+        found = await at_risk(admin, [one.text for one in self.discards], yes=self.yes)
+        self.at_risk = found.total
+        if self.result == "incomplete" and will_pause(self.yes) and not found.is_empty:
+            changes = [step.text for step in self.steps if step.change.call == "policies.set"]
+            for text in changes[:SHOWN_DISCARDS]:
+                note(f"about to {text}")
+            headline = f"this file can discard {found.total}"
+            await _pause(announce(headline, found.details, yes=self.yes))
 
     def _print_step(self, step: Step) -> None:
         if not self.output.structured:
@@ -200,6 +226,8 @@ class _Run:
             self._warn(discard.line, f"can discard messages of {discard.text}")
         if (more := len(self.discards) - SHOWN_DISCARDS) > 0:
             typer.echo(f"and {more:,} more, which --json lists", err=True)
+        if self.at_risk.messages != 0:
+            note(f"these changes can discard {self.at_risk}")
         typer.echo(self._summary(result), err=True)
 
     def _summary(self, result: str) -> str:
@@ -220,6 +248,7 @@ class _Run:
             "result": result,
             "mistakes": [mistake._asdict() for mistake in sorted(self.file.mistakes)],
             "discards": [discard._asdict() for discard in self.discards],
+            "messages_at_risk": self.at_risk.messages,
             "changes": [
                 {
                     "line": self.file.line_of(step.change.path),

@@ -473,5 +473,8 @@ async def test_the_commands_and_routes(shop):
         assert (await http.get(f"{path}/reset?to=offset")).status == 412
         assert [(await http.delete(path)).status for _ in range(2)] == [204, 404]
     await shop.commit("g", 1)
-    await shop.command("delete", *where, "--yes")
+    lag = json.loads(await shop.command("get", *where, "--json"))["lag"]
+    assert (
+        json.loads(await shop.command("delete", *where, "--yes", "--json"))["messages"] == lag > 0
+    )
     assert await shop.offsets("g") == [-1, -1]

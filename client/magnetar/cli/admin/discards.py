@@ -1,0 +1,140 @@
+"""Tells the user how many messages a command discards, before and after it does so.
+
+A count that fails does not stop the command, which may be the remedy for a damaged topic.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from magnetar.cli.admin.arguments import confirm
+from magnetar.cli.formats import Format
+from magnetar.cli.printing import counted, dump, note
+from magnetar.errors import ConnectionFailed, MagnetarError
+
+if TYPE_CHECKING:
+    from magnetar.admin.topic_values import SubscriptionStats, TopicStats
+
+PAUSE_S: Final = 10
+SHOWN_LINES: Final = 20
+INTERRUPTED_STATUS: Final = 130
+
+NoPause = Annotated[
+    bool,
+    typer.Option(
+        "--yes", "-y", help="On a terminal, do not wait ten seconds before discarding messages."
+    ),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Count:
+    """A number of messages, or None with the problem that kept them from being counted."""
+
+    messages: int | None
+    qualifier: str = ""
+    """`up to` or `at least`, if the number is not exact."""
+    problem: str = ""
+
+    def __str__(self) -> str:
+        if self.messages is None:
+            return "an unknown number of messages" + (f" ({self.problem})" if self.problem else "")
+        return f"{self.qualifier} {counted(self.messages, 'message')}".lstrip()
+
+    @property
+    def exact(self) -> int | None:
+        return None if self.qualifier else self.messages
+
+
+Counter = Callable[[], Count | int]
+
+
+def count(counter: Counter, *, at_most: Callable[[], int] | None = None) -> Count:
+    """Count messages. Raises ConnectionFailed if no broker is reachable, and no other error.
+
+    `at_most` gives an upper bound if the count fails, as it does at an older broker.
+    """
+    try:
+        found = counter()
+    except MagnetarError as error:
+        if is_unreachable(error):
+            raise
+        if at_most is None:
+            return Count(None, problem=str(error))
+        return upper_bound(at_most)
+    return found if isinstance(found, Count) else Count(found)
+
+
+def upper_bound(at_most: Callable[[], int]) -> Count:
+    """Like `count`, for a number that may be too high."""
+    found = count(at_most)
+    return Count(found.messages, "up to") if found.messages else found
+
+
+def is_unreachable(error: MagnetarError) -> bool:
+    """Return whether a count found no broker, so that the command itself would fail too."""
+    return isinstance(error, ConnectionFailed) and not error.from_broker
+
+
+def backlog_of(stats: SubscriptionStats) -> int:
+    """Return a subscription's backlog, which for a broadcast group is the sum of its members'."""
+    return sum(one.backlog_messages for one in stats.members or (stats,))
+
+
+def stored_in(stats: TopicStats, *, with_delayed: bool) -> Count:
+    """Return the messages that a topic stores, consumed or not."""
+    if stats.messages < 0:
+        return Count(None)
+    delayed = stats.scheduled_messages if with_delayed else 0
+    compacted = stats.compaction.messages if stats.compaction else 0  # the log may have them too
+    return Count(stats.messages + delayed + compacted, "up to" if compacted else "")
+
+
+def confirm_discard(
+    yes: bool, what: str, name: str, counter: Counter, *, at_most: Callable[[], int] | None = None
+) -> None:
+    """Like `confirm`, with the number of discarded messages in the question."""
+    if not yes:
+        confirm(yes, f"{what}, which discards {count(counter, at_most=at_most)}", name)
+
+
+def report_deletion(output: Format, text: str, discarded: Count, /, **values: Any) -> None:
+    """Like `report_change`, with the number of discarded messages."""
+    note(text)
+    note(f"discarded {discarded}")
+    if output.structured:
+        dump(output, {**values, "messages": discarded.exact})
+
+
+def will_pause(yes: bool) -> bool:
+    """Return whether a command that asks no question waits before it discards messages."""
+    return not yes and sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def announce(headline: str, details: Sequence[str], *, yes: bool) -> float:
+    """Say what a command is about to discard, and return the seconds that it must wait."""
+    note(f"{headline}{':' if details else ''}")
+    for text in details[:SHOWN_LINES]:
+        note(f"  {text}")
+    if len(details) > SHOWN_LINES:
+        note(f"  and {len(details) - SHOWN_LINES:,} more")
+    if not will_pause(yes):
+        return 0
+    note(f"press Ctrl-C within {PAUSE_S} s to change nothing; --yes skips this wait")
+    return PAUSE_S
+
+
+def announce_and_wait(headline: str, details: Sequence[str], *, yes: bool) -> None:
+    """Like `announce`, and wait. Ctrl-C ends the command."""
+    try:
+        if pause_s := announce(headline, details, yes=yes):
+            time.sleep(pause_s)
+    except KeyboardInterrupt:
+        note("nothing was changed")
+        raise typer.Exit(INTERRUPTED_STATUS) from None
