@@ -3,6 +3,7 @@
     brokers   1, 2 and 4 brokers, with many topics
     bookies   3 and 6 bookies, with many topics
     striped   3 and 6 bookies, with one topic whose `ensemble_size` is 6
+    automatic one topic with the policy `auto_resize_partitions` on 4 brokers, in one round
 
 Only the tier that grows is limited. The exit status is 1 if a send fails, a confirmed message is
 lost, or stored entries move. The logs stay in build/bench.
@@ -16,11 +17,13 @@ import json
 import sys
 import traceback
 from dataclasses import asdict, dataclass, replace
+from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
 import uvloop
 
+from bench.limited import automatic
 from bench.limited.cluster import LimitedCluster, running
 from bench.limited.control_groups import LimitsUnavailable
 from bench.limited.load import Load, connected, count_lost, in_background
@@ -32,6 +35,7 @@ from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.open import open_store
 from serverlib.runtime.tcp import TcpNetwork
 
+AUTOMATIC: Final = "automatic"
 WARM_UP_S: Final = 3
 SAMPLE_S: Final = 5
 BUSY_SHARE: Final = 0.85
@@ -221,16 +225,26 @@ def _arguments() -> argparse.Namespace:
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
-    parser.add_argument("parts", nargs="*", default=[*PARTS], help="default: all")
+    parser.add_argument("parts", nargs="*", default=[*PARTS, AUTOMATIC], help="default: all")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=15, help="length of one measurement")
     parser.add_argument("--cores", type=float, help="each limited server's share of a core")
     parser.add_argument("--settle-s", type=int, help="wait between growing and measuring")
     parser.add_argument("--name", default="scale-out", help="name of the files in bench/results")
     options = parser.parse_args()
-    if unknown := set(options.parts) - set(PARTS):
+    if unknown := set(options.parts) - {*PARTS, AUTOMATIC}:
         parser.error(f"unknown part: {', '.join(sorted(unknown))}")
     return options
+
+
+def _run_automatic(path: Path, cores: float) -> bool:
+    """Store the result and its picture. Return whether the consumer has found a fault."""
+    with running(AUTOMATIC, broker_options=automatic.BROKER_OPTIONS) as cluster:
+        result = uvloop.run(automatic.run(cluster, cores))
+    store(path, AUTOMATIC, {"about": about(), **result})
+    path.with_name(f"{path.stem}-{AUTOMATIC}.svg").write_text(automatic.chart(result))
+    progress(json.dumps({key: value for key, value in result.items() if key != "samples"}))
+    return any(result[fault] for fault in ("lost", "repeated", "out_of_order"))
 
 
 def main() -> int:
@@ -240,8 +254,10 @@ def main() -> int:
     common = {"about": about(), "seconds": options.seconds}
     rounds: dict[str, list[dict[str, Any]]] = {name: [] for name in options.parts}
     summaries = {}
-    has_failed = False
-    for name in options.parts * options.rounds:
+    has_failed = AUTOMATIC in options.parts and _run_automatic(
+        path, options.cores or automatic.CORES
+    )
+    for name in [name for name in options.parts if name in PARTS] * options.rounds:
         part = replace(PARTS[name], **changes)
         progress(f"{name}: round {len(rounds[name]) + 1}")
         with running(name, policies={"ensemble_size": str(part.ensemble_size)}) as cluster:

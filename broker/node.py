@@ -99,8 +99,10 @@ class BrokerNode:
         object_store: ObjectStore | None = None,
         backup_store: ObjectStore | None = None,
         cpu_s: Callable[[], float] | None = None,
+        busy_s: Callable[[], float] = float,
     ) -> None:
         self._cpu_s = cpu_s
+        self._busy_s = busy_s
         self._object_store = object_store
         self._backup_store = backup_store or object_store
         self.settings = settings
@@ -264,6 +266,7 @@ class BrokerNode:
             probe=self._probe,
             address=self.address,
             cpu_s=self._cpu_s,
+            busy_s=self._busy_s,
             more_addresses=self._more_addresses(),
             access=self._access,
             forwarder=self._forwarder,

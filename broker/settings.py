@@ -639,6 +639,16 @@ class BalanceLimits:
     cooldown_s: float = setting(
         15.0, 0, 86_400, "How long a topic stays on a broker before the leader may move it."
     )
+    grow_delay_s: float = setting(
+        20.0,
+        0,
+        86_400,
+        "How long a partition must be too busy before the policy `auto_resize_partitions` adds"
+        " partitions.",
+    )
+    shrink_delay_s: float = setting(
+        3_600.0, 0, 366 * 86_400, "How long a topic must be quiet before that policy removes some."
+    )
     interval_s: float = setting(
         2.0, 0.1, 3_600, "Pause between two checks of load and placement policies."
     )

@@ -74,9 +74,13 @@ class EventRecorder:
         example: str = "",
         duration_s: float = 0.0,
         series: str | None = None,
+        time_ms: int = 0,
     ) -> None:
-        """Record an event without I/O. Those of one `series` are counted in a single event."""
-        now_ms = self._clock.wall_ms()
+        """Record an event without I/O. Those of one `series` are counted in a single event.
+
+        Servers that record the same event with the same `time_ms` add it only once.
+        """
+        now_ms = time_ms or self._clock.wall_ms()
         event = ClusterEvent(
             time_ms=now_ms,
             kind=kind.value,

@@ -28,6 +28,7 @@ class Kind(StrEnum):
     REFILL = auto()
     FAILOVER_STARTED = auto()
     FAILOVER = auto()
+    RESIZE = auto()
 
 
 class Server(NamedTuple):
@@ -106,6 +107,8 @@ def describe(event: ClusterEvent) -> str:
             text = f"cluster {subject} is becoming active for {examples}{instead}"
         case Kind.FAILOVER:
             text = f"cluster {subject} became active for {examples}{instead}"
+        case Kind.RESIZE:
+            text = f"topic {subject.removeprefix('persistent://')} was resized"
         case _:
             text = f"{event.kind} of {subject}"
     return f"{text}: {event.reason}" if event.reason else text

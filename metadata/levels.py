@@ -169,6 +169,8 @@ RECENT_IDS: Final = 15
 """The format version from which a restore keeps the ledgers whose ids were allocated in advance."""
 DEAD_LETTER_POLICIES: Final = 15
 """The format version from which a policy overrides the dead-letter policies of consumers."""
+AUTOMATIC_RESIZING: Final = 15
+"""The format version from which the leader resizes topics, and a resize records its reason."""
 LEVEL: Final = 15
 """The newest format version that this release can read."""
 

@@ -72,6 +72,8 @@ class Operation:
     """The subscription that a SUBSCRIBE operation stores."""
     layout: Layout | None = None
     """The layout that RESIZE sets, or under which REMOVE_PARTITIONS was decided."""
+    reason: str = ""
+    """Why the leader has made a RESIZE. Whoever finishes it records this as an event."""
 
     @property
     def key(self) -> str:
@@ -105,6 +107,8 @@ def encode_operation(operation: Operation) -> bytes:
         fields["record"] = subscription_fields(operation.record)
     if operation.layout is not None:
         fields["layout"] = encode_layout(operation.layout)
+    if operation.reason:
+        fields["reason"] = operation.reason
     return encode_record(fields)
 
 
@@ -130,6 +134,7 @@ def decode_operation(value: bytes) -> Operation:
         if record is None
         else read_subscription(RecordReader.nested("subscription", record)),
         layout=decode_layout(reader.take("layout")),
+        reason=reader.text("reason", ""),
     )
 
 

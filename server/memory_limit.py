@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import mmap
-import os
 import re
 from collections.abc import Iterator
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final, NamedTuple
+
+from server.control_groups import groups_of, read_or_empty
 
 BUDGET_WITHOUT_LIMIT_BYTES: Final = 512 << 20
 MIN_BUDGET_BYTES: Final = 32 << 20
@@ -49,7 +50,7 @@ def memory_limit(root: Path = Path("/")) -> int | None:
 
 def resident_bytes() -> int:
     """Return the memory that this process uses, or 0 if the system does not report it."""
-    pages = _read(Path("/proc/self/statm")).split()
+    pages = read_or_empty(Path("/proc/self/statm")).split()
     return int(pages[1]) * mmap.PAGESIZE if pages else 0
 
 
@@ -63,34 +64,16 @@ def _limits(root: Path) -> Iterator[_Limit]:
 
 def _group_limits(root: Path) -> Iterator[tuple[str, bool]]:
     """Yield the text of each limit of the control groups, and whether a higher group has it."""
-    for line in _read(root / "proc/self/cgroup").splitlines():
-        controllers, _, path = line.partition(":")[2].partition(":")
-        if not controllers:
-            mount = root / "sys/fs/cgroup"
-            names = ["memory.max", "memory.high"]
-        elif "memory" in controllers.split(","):
-            mount = root / "sys/fs/cgroup/memory"
-            names = ["memory.limit_in_bytes"]
-        else:
-            continue
-        # A container may see the host's path, although its own group is mounted at the top.
-        group = PurePosixPath(path.lstrip("/"))
-        folders = [mount / one for one in (group, *group.parents) if os.path.isdir(mount / one)]
+    for folders, is_version_1 in groups_of("memory", root):
+        names = ["memory.limit_in_bytes"] if is_version_1 else ["memory.max", "memory.high"]
         for folder in folders:
             for name in names:
-                yield _read(folder / name), folder != folders[0]
-        if controllers and folders:  # version 1 also reports the groups that a container cannot see
+                yield read_or_empty(folder / name), folder != folders[0]
+        if is_version_1 and folders:  # it also reports the groups that a container cannot see
             yield _field(folders[0] / "memory.stat", "hierarchical_memory_limit"), True
 
 
 def _field(file: Path, name: str) -> str:
     """Return the number after `name` in a file with one name on each line, or an empty string."""
-    found = re.search(rf"^{name}\s+(\d+)", _read(file), re.MULTILINE)
+    found = re.search(rf"^{name}\s+(\d+)", read_or_empty(file), re.MULTILINE)
     return found[1] if found else ""
-
-
-def _read(file: Path) -> str:
-    try:
-        return file.read_text("utf-8", errors="surrogateescape").strip()
-    except OSError:
-        return ""

@@ -37,6 +37,7 @@ from metadata.key_rotation import following_keys
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
 from server.advertised import warn_if_loopback
+from server.busy_time import BusyTime
 from server.folder_identity import is_copy, renew_identity
 from server.interfaces import boot_id
 from server.memory_limit import default_memory_budget
@@ -161,6 +162,7 @@ async def _running_broker(
         object_store=settings.stores.objects,
         backup_store=settings.stores.backups,
         cpu_s=time.process_time,
+        busy_s=BusyTime().total_s,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)

@@ -28,6 +28,7 @@ from magnetar.quantity import unit_of
 from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
 from tenants.group_policies import DEAD_LETTERS, START, check_group_policy
+from tenants.partition_range import AUTO_RESIZE, partition_range
 
 UNLIMITED: Final = -1
 """The value that means no limit, in the policies that support it."""
@@ -199,6 +200,8 @@ class Setting:
                 )
             try:
                 check_group_policy(self.name, str(value))
+                if self.name == AUTO_RESIZE:
+                    partition_range(str(value))
             except InvalidArgument as error:
                 raise PolicyError(self.name, str(error)) from None
             return str(value).strip()
@@ -757,6 +760,13 @@ class TopicPolicies:
         "",
         "The deliveries after which a subscription's messages become dead letters, and optionally"
         " their topic, such as `billing:6,audit-*:3:failures`. It overrides consumers' options.",
+    )
+    auto_resize_partitions: str = _setting(
+        PolicyGroup.TOPICS,
+        "",
+        "The lowest and the highest number of partitions, such as `1-8`, between which the cluster"
+        " resizes a partitioned topic by its load. `off` overrides an inherited range.",
+        local=True,
     )
 
     deduplication_is_set: bool = False

@@ -58,6 +58,8 @@ class BrokerContext:
     """The gRPC address that the broker advertises to clients."""
     cpu_s: Callable[[], float] | None = None
     """Returns the CPU time of the process, by which background work is paced."""
+    busy_s: Callable[[], float] = float
+    """Returns the total time in which the broker could not have done more work."""
     more_addresses: Mapping[str, Address] = field(default_factory=dict)
     """The advertised addresses of the other protocols, by protocol name."""
     access: AccessControl = field(default_factory=AccessControl)

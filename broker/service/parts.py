@@ -397,6 +397,7 @@ class BrokerParts:
             connect=context.connect,
             take_over=self.locator.take_over_all,
             clock=context.clock,
+            busy_s=context.busy_s,
             settings=context.settings,
         )
         self._loader = TopicLoader(

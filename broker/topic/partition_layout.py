@@ -148,12 +148,12 @@ class PartitionLayout:
                 " wait until the oldest are consumed and deleted"
             )
         is_removed = first_removed is not None and self._number >= first_removed
-        if is_removed and (client := next(self._clients(forwarders=False), "")):
+        if is_removed and (client := next(self.clients_that_stay(forwarders=False), "")):
             raise ResourceInUse(
                 f"cannot remove {topic.name}: {client}; try again when that client has closed"
             )
 
-    def _clients(self, *, forwarders: bool) -> Iterator[str]:
+    def clients_that_stay(self, *, forwarders: bool) -> Iterator[str]:
         """Describe the connected clients that would not follow a resize."""
         for name, producer in self._topic.publishing.producers.items():
             who = f"producer {name!r}{_at(producer.host)}"
@@ -191,7 +191,7 @@ class PartitionLayout:
             return  # it will get no message, and its removal may have begun
         for peer in topic.replication.unfinished_peers():
             yield f"cluster {peer} has not confirmed its messages and acknowledgements"
-        yield from self._clients(forwarders=True)
+        yield from self.clients_that_stay(forwarders=True)
         # Until then, a producer may still need to find out whether its last batch was stored.
         used_ms = max(topic.publishing.layout.changed_ms, log.append_time_ms)
         delay_s = self._limits.partition_removal_delay_s

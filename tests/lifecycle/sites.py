@@ -10,6 +10,8 @@ import socket
 from dataclasses import dataclass, field, replace
 from random import Random
 
+from broker.access.context import acting_as
+from broker.api.requests import SYSTEM
 from broker.node import BrokerNode
 from broker.settings import (
     AccessSettings,
@@ -58,7 +60,7 @@ LIMITS = BrokerLimits(
     close_grace_s=0.1,
     probe_timeout_s=10,
     partition_removal_delay_s=0,
-    balance=BalanceLimits(settle_s=0.1, call_timeout_s=30),
+    balance=BalanceLimits(settle_s=0.1, call_timeout_s=30, grow_delay_s=0, shrink_delay_s=0),
     replication=ReplicationLimits(
         acknowledgement_delay_s=0.01, heartbeat_s=5, retry_max_s=0.3, scan_interval_s=2
     ),
@@ -334,6 +336,20 @@ class Site:
         for node in self._nodes * 3:
             await node.broker.topic_scanner.expire()
             await asyncio.sleep(0.002)
+
+    def has_resizable(self) -> bool:
+        return any(x.broker.balancer.leader._has_resizable() for x in self.cluster.brokers.values())
+
+    async def act_as_leaders(self) -> None:
+        """Let every broker decide about resizes at once, as if each took itself for the leader."""
+
+        async def act(leader) -> None:
+            await leader._resize_topics(await leader.collect())
+
+        with acting_as(SYSTEM):
+            await asyncio.gather(
+                *(act(node.broker.balancer.leader) for node in self.cluster.brokers.values())
+            )
 
     async def remove_drained(self, topic: str) -> None:
         """Do what the next scan of the topics would do."""

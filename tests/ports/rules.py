@@ -43,7 +43,7 @@ _NOT_PER_PORT = {
         compaction_min_lag_ms retention_deletes_compacted tombstone_retention_ms message_ttl_ms
         dead_letter_expired compaction_dirty_percent expiry_suspended dead_letter_policies""",
     "It selects the broker that serves a topic.": """
-        primary_brokers secondary_brokers anti_affinity_group""",
+        primary_brokers secondary_brokers anti_affinity_group auto_resize_partitions""",
     "It concerns the traffic between clusters, and needs a second one.": """
         replication_clusters replication_topology replication_start replication_rate_messages
         replication_rate_bytes replicate_subscriptions active_cluster failover_pending""",

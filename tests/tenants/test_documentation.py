@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tenants.partition_range import AUTO_RESIZE
 from tenants.policies import INT64_MAX, SETTINGS, Setting
 
 REFERENCE = Path(__file__).resolve().parents[2] / "docs/reference/policies.md"
@@ -17,7 +18,7 @@ def row(setting: Setting) -> str:
         bounds = f"from {setting.minimum:,}" + ("" if unbounded else f" to {setting.maximum:,}")
     default = str(setting.default).lower() if setting.type is not int else f"{setting.default:,}"
     if setting.type is str:
-        default, bounds = "none", "names"
+        default, bounds = "none", "a range, off" if setting.name == AUTO_RESIZE else "names"
     elif setting.choices:
         bounds = ", ".join(setting.choices)
     level = setting.narrowest.name.lower()

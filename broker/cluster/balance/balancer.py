@@ -14,7 +14,7 @@ from broker.cluster.balance.arrivals import Arrivals
 from broker.cluster.balance.eviction import Eviction
 from broker.cluster.balance.hand_off import HandOffs
 from broker.cluster.balance.leader import Leader
-from broker.cluster.balance.load import report
+from broker.cluster.balance.load import BusyMeter, report
 from broker.cluster.balance.peer import Connect, Peer
 from broker.cluster.ownership.claims import Claims
 from broker.cluster.ownership.membership import Membership
@@ -54,6 +54,7 @@ class Balancer:
         connect: Connect,
         take_over: Callable[[Sequence[str], str], Awaitable[list[str]]],
         clock: Clock,
+        busy_s: Callable[[], float],
         settings: BrokerSettings,
     ) -> None:
         self._membership = membership
@@ -67,7 +68,16 @@ class Balancer:
         self._limits = limits = settings.limits.balance
         self.arrivals = arrivals
         self.hand_offs = HandOffs(registry, connect, clock, limits)
-        self.leader = Leader(me, directory, placement, self._peer, clock, limits)
+        self._busy = BusyMeter(busy_s, clock, limits.window_s / 2)
+        self.leader = Leader(
+            broker_id=me,
+            directory=directory,
+            placement=placement,
+            connect=self._peer,
+            clock=clock,
+            limits=limits,
+            has_resizable=lambda: any(x.policies.auto_resize_partitions for x in registry.all()),
+        )
         self._eviction = Eviction(
             broker_id=me,
             membership=membership,
@@ -131,7 +141,10 @@ class Balancer:
     # --- Peer
 
     async def load(self) -> BrokerLoad:
-        return await report(self._broker_id, self._registry.all(), self._clock, self._limits)
+        topics = self._registry.all()
+        return await report(
+            self._broker_id, topics, self._busy.measure(), self._clock, self._limits
+        )
 
     async def expect(self, topic: str) -> None:
         self._check_takes_topics()
@@ -208,6 +221,7 @@ class Balancer:
                 async with timeout_after(self._limits.interval_s):
                     await self._evict_now.wait()
             self._evict_now.clear()
+            self._busy.measure()
             try:
                 await self._eviction.evict(self._registry.all())
                 if self._membership.draining:

@@ -1,24 +1,27 @@
-"""The leader is the elected broker that collects all brokers' loads and proposes topic moves.
+"""The leader is the elected broker that collects all brokers' loads, and moves and resizes topics.
 
-The leader writes no metadata: a topic's owner makes each move itself, by compare-and-set. It is
-therefore safe for two brokers to act as the leader at once, although they may cause needless moves.
-No other work waits for the leader.
+A topic's owner makes each move itself, by compare-and-set, and a resize names the size that it
+replaces. It is therefore safe for two brokers to act as the leader at once, although they may cause
+needless moves. No other work waits for the leader.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
-from broker.cluster.balance.decision import History, Move, decide
+from broker.cluster.balance.decision import Allowed, History, Move, decide
 from broker.cluster.balance.peer import Connect, loads_of
+from broker.cluster.balance.resize_decision import Resize, Trend, decide_resizes, topics_of
 from broker.cluster.ownership.placement import Placement
 from broker.settings import BalanceLimits
+from magnetar.admin.values import BrokerLoad
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets, leader_of
+from metadata.levels import HAND_OFF
 
 MEASURED_TOPICS_PER_S: Final = 5_000
 """The maximum number of topics per second whose load a broker has to measure.
@@ -40,12 +43,14 @@ class Leader:
 
     def __init__(
         self,
+        *,
         broker_id: str,
         directory: BrokerDirectory,
         placement: Placement,
         connect: Connect,
         clock: Clock,
         limits: BalanceLimits,
+        has_resizable: Callable[[], bool],
     ) -> None:
         self._broker_id = broker_id
         self._directory = directory
@@ -55,6 +60,10 @@ class Leader:
         self._limits = limits
         self._history = History()
         self._max_topics = 0
+        self._has_resizable = has_resizable
+        self._trends: dict[str, Trend] = {}
+        self.resize: Callable[[Resize], Awaitable[None]] | None = None
+        """Makes a resize. The administration sets it."""
 
     @property
     def elected(self) -> bool:
@@ -63,7 +72,7 @@ class Leader:
 
     async def run(self) -> None:
         """Balance periodically until cancelled."""
-        while self._limits.moves_per_minute:
+        while self._limits.moves_per_minute or self.resize is not None:
             await self._clock.sleep(
                 max(self._limits.interval_s, self._max_topics / MEASURED_TOPICS_PER_S)
             )
@@ -72,11 +81,56 @@ class Leader:
             except Exception:
                 _log.exception("balancing failed")
 
+    async def collect(self) -> list[BrokerLoad]:
+        """Return the loads of the brokers that respond."""
+        brokers = [one for one in self._directory.all() if one.level >= HAND_OFF]
+        return await loads_of(brokers, self._connect)
+
+    async def allowed(self, topics: Iterable[str]) -> Allowed:
+        """Return the brokers to which each topic may be moved."""
+        targets = {one.broker_id for one in hand_off_targets(self._directory.all())}
+        allowed = await self._placement.allowed(topics)
+        shared = {brokers: brokers & targets for brokers in set(allowed.values())}
+        return {topic: shared[brokers] for topic, brokers in allowed.items()}
+
     async def balance(self) -> None:
-        """Collect the brokers' loads, and move topics if the loads are too uneven."""
-        brokers = hand_off_targets(self._directory.all())
-        loads = await loads_of(brokers, self._connect) if self.elected and len(brokers) > 1 else []
+        """Collect the brokers' loads, and move or resize the topics that need it."""
+        brokers = self._directory.all()
+        has_work = self.elected and (len(brokers) > 1 or self._has_resizable())
+        loads = await self.collect() if has_work else []
         self._max_topics = max((one.topics for one in loads), default=0)
+        if not has_work:
+            self._trends = {}
+        # The partitions of a broker that does not respond would seem idle.
+        if len(loads) == len(brokers) and await self._resize_topics(loads):
+            return  # the loads are outdated
+        if self._limits.moves_per_minute:
+            await self._move_topics(loads, hand_off_targets(brokers))
+
+    async def _resize_topics(self, loads: Sequence[BrokerLoad]) -> bool:
+        """Return whether a topic was resized."""
+        if self.resize is None:
+            return False
+        has_policy = any(one.max_partitions for load in loads for one in load.partitions)
+        topics = topics_of(loads, self._limits) if has_policy else []
+        allowed = await self.allowed(one.topic for one in topics if one.highest)
+        resizes, self._trends = decide_resizes(
+            topics, loads, allowed, self._trends, self._clock.monotonic_s(), self._limits
+        )
+        has_resized = False
+        for resize in resizes:
+            try:
+                await self.resize(resize)
+                has_resized = True
+            except MagnetarError as error:
+                _log.debug("%s was not resized: %s", resize.topic, error)
+        return has_resized
+
+    async def _move_topics(
+        self, loads: Sequence[BrokerLoad], brokers: Sequence[BrokerRegistration]
+    ) -> None:
+        targets = {one.broker_id for one in brokers}
+        loads = [one for one in loads if one.broker_id in targets]
         allowed = await self._placement.allowed(
             topic.topic for one in loads for topic in one.movable
         )

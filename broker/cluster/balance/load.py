@@ -7,17 +7,44 @@ traffic.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Callable, Sequence
 from typing import Final
 
+from broker.cluster.balance.hot_keys import hot_key_share
+from broker.cluster.balance.resize_decision import is_hot, use_of
 from broker.settings import KIB, BalanceLimits
 from broker.topic.state.producer_access import AccessState
 from broker.topic.topic import Topic
-from magnetar.admin.values import BrokerLoad, TopicLoad
+from magnetar.admin.values import BrokerLoad, PartitionLoad, TopicLoad
 from magnetar.runtime.clock import Clock, yield_to_loop
+from tenants.partition_range import partition_range
 
 MEASURED_AT_ONCE: Final = 500
 """The number of topics to measure before yielding to the event loop."""
+BUSY_SAMPLES: Final = 10
+
+
+class BusyMeter:
+    """The share of the recent time in which the broker could not have done more work."""
+
+    def __init__(self, busy_s: Callable[[], float], clock: Clock, window_s: float) -> None:
+        self._busy_s = busy_s
+        self._clock = clock
+        self._window_s = window_s
+        self._samples = deque([(clock.monotonic_s(), busy_s())])
+
+    def measure(self) -> float:
+        """Return that share. Call it periodically, because the window begins at an earlier call."""
+        samples = self._samples
+        now_s = self._clock.monotonic_s()
+        total_s = self._busy_s()
+        if now_s - samples[-1][0] >= self._window_s / BUSY_SAMPLES:
+            samples.append((now_s, total_s))
+        while len(samples) > 1 and samples[1][0] <= now_s - self._window_s:
+            samples.popleft()
+        began_s, before_s = samples[0]
+        return min((total_s - before_s) / max(now_s - began_s, self._window_s), 1.0)
 
 
 async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) -> dict[Topic, float]:
@@ -42,21 +69,47 @@ def _load_of(topic: Topic, now_s: float, window_s: float) -> float:
 
 
 async def report(
-    broker_id: str, topics: Sequence[Topic], clock: Clock, limits: BalanceLimits
+    broker_id: str, topics: Sequence[Topic], busy: float, clock: Clock, limits: BalanceLimits
 ) -> BrokerLoad:
-    """Return the broker's total load and its busiest movable topics.
+    """Return the broker's total load, its busiest topics, and the partitions that may be resized.
 
-    The report lists at most `limits.reported_topics` topics.
+    Each list of the busiest has at most `limits.reported_topics` topics.
     """
     loads = await busy_topics(topics, clock, limits.window_s)
     cooled_down_s = clock.monotonic_s() - limits.cooldown_s
     movable = (one for one in loads if one.loaded_s <= cooled_down_s and _moves_without_loss(one))
     busiest = heapq.nlargest(limits.reported_topics, movable, key=loads.__getitem__)
+    total = sum(loads.values())
+    listed = set(heapq.nlargest(limits.reported_topics, loads, key=loads.__getitem__))
+    partitions = []
+    for number, topic in enumerate(topics, 1):
+        if topic.memory is None and (topic in listed or topic.policies.auto_resize_partitions):
+            load = loads.get(topic, 0.0)
+            use = use_of(load, total, busy, limits)
+            partitions.append(_partition_load(topic, load, with_keys=is_hot(use, busy)))
+        if number % MEASURED_AT_ONCE == 0:
+            await yield_to_loop()
     return BrokerLoad(
-        broker_id,
-        sum(loads.values()),
-        len(topics),
-        tuple(TopicLoad(topic.name, loads[topic]) for topic in busiest),
+        broker_id=broker_id,
+        load=total,
+        topics=len(topics),
+        movable=tuple(TopicLoad(topic.name, loads[topic]) for topic in busiest),
+        busy=busy,
+        partitions=tuple(partitions),
+    )
+
+
+def _partition_load(topic: Topic, load: float, *, with_keys: bool) -> PartitionLoad:
+    layout = topic.publishing.layout
+    allowed = partition_range(topic.policies.auto_resize_partitions)
+    return PartitionLoad(
+        topic=topic.name,
+        load=load,
+        hot_key_share=hot_key_share(topic.log) if with_keys else 0.0,
+        layout_epoch=layout.epoch,
+        layout_partitions=layout.partitions,
+        min_partitions=allowed.lowest,
+        max_partitions=allowed.highest,
     )
 
 

@@ -19,6 +19,7 @@ from broker.access.rules import (
 from broker.api.requests import SYSTEM
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
+from broker.service.administration.automatic_resizing import AutomaticResizing
 from broker.service.administration.backlogs import BacklogListing
 from broker.service.administration.backups import BackupAdministration
 from broker.service.administration.catalog import AdministeredCatalog
@@ -67,6 +68,7 @@ from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
 from metadata.levels import (
     ADMISSION_POLICIES,
+    AUTOMATIC_RESIZING,
     CLEARED_DELAYED,
     DEAD_LETTER_POLICIES,
     MQTT_EXCHANGE,
@@ -81,6 +83,7 @@ from tenants.clusters import ClusterAdministration
 from tenants.group_policies import DEAD_LETTERS
 from tenants.labels import LabelAdministration
 from tenants.members import ClusterMembers
+from tenants.partition_range import AUTO_RESIZE
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
 from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
@@ -119,6 +122,8 @@ def administration_of(
     operations = PartitionedOperations(broker, store, routing)
     subscribing = Subscribing(operations, broker.topic_subscriptions)
     resizing = Resizing(broker, store, routing, operations, subscribing)
+    automatic = AutomaticResizing(broker, routing, resizing)
+    broker.balancer.leader.resize = automatic.make
     groups = GroupListing(broker, routing)
     topics = RoutedAdministration(catalog, routing, operations, subscribing, resizing, groups)
     broker.topic_subscriptions.subscribe = subscribing.join
@@ -230,6 +235,7 @@ def administration_of(
             outdated=OutdatedConfigs(broker, store),
             inactive=InactivePermissions(broker, store),
             limits=limits,
+            automatic=automatic,
             groups=groups,
             queues=queues,
         ),
@@ -289,11 +295,12 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
             "cannot set clear_backlog_drops_delayed during an upgrade, because older brokers would"
             " ignore it; try again ten minutes after all brokers were upgraded"
         )
-    if DEAD_LETTERS in names and broker.parts.site.level() < DEAD_LETTER_POLICIES:
-        raise NotSupported(
-            f"cannot set {DEAD_LETTERS} during an upgrade, because older brokers would ignore it;"
-            " try again ten minutes after all brokers were upgraded"
-        )
+    for name, level in (DEAD_LETTERS, DEAD_LETTER_POLICIES), (AUTO_RESIZE, AUTOMATIC_RESIZING):
+        if name in names and broker.parts.site.level() < level:
+            raise NotSupported(
+                f"cannot set {name} during an upgrade, because older brokers would ignore it; try"
+                " again ten minutes after all brokers were upgraded"
+            )
     admission = {
         "auto_create_subscriptions",
         "delayed_delivery",

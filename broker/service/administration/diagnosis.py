@@ -9,6 +9,7 @@ from typing import Final
 from broker.access.context import require_principal
 from broker.access.rules import STATS, Resource
 from broker.service.administration import suspended_expiry
+from broker.service.administration.automatic_resizing import AutomaticResizing
 from broker.service.administration.cluster_view import ClusterUsage, ClusterView
 from broker.service.administration.groups.listing import GroupListing
 from broker.service.administration.inactive_permissions import InactivePermissions
@@ -65,12 +66,14 @@ class Diagnosis:
         outdated: OutdatedConfigs,
         inactive: InactivePermissions,
         limits: AdministeredLimits,
+        automatic: AutomaticResizing,
         groups: GroupListing,
         queues: QueueLists,
     ) -> None:
         self._groups = groups
         self._queues = queues
         self._limits = limits
+        self._automatic = automatic
         self._broker = broker
         self._routing = routing
         self._topics = topics
@@ -100,7 +103,7 @@ class Diagnosis:
             self._of_named(topic),
             self._gaps(with_gaps and not topic),
             self._outdated_configs(topic, with_gaps),
-            self._tenants_at_limits(topic),
+            self._at_limits(topic, base),
         )
         found = [*self._of_servers(servers, silent), *of_named, *gaps, *outdated, *limited]
         of_features = [finding for report in reports for finding in report.findings]
@@ -185,6 +188,21 @@ class Diagnosis:
         except (TimeoutError, MagnetarError) as error:
             # The policies that were read are cached, so the next diagnosis gets further.
             found.append(not_checked("some topics' configs", str(error) or "timeout", NOTE))
+        return found
+
+    async def _at_limits(self, topic: str, base: str) -> list[Finding]:
+        tenants, brokers = await asyncio.gather(
+            self._tenants_at_limits(topic), self._short_of_partitions(base)
+        )
+        return [*tenants, *brokers]
+
+    async def _short_of_partitions(self, topic: str) -> list[Finding]:
+        found: list[Finding] = []
+        try:
+            async with timeout_after(TOPIC_TIMEOUT_S):
+                await self._automatic.add_findings(found, topic)
+        except (TimeoutError, MagnetarError) as error:
+            found.append(not_checked("the load of partitions", str(error) or "timeout", NOTE))
         return found
 
     async def _tenants_at_limits(self, topic: str) -> list[Finding]:

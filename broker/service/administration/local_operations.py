@@ -23,6 +23,7 @@ from broker.service.administration.operation_values import (
     Removal,
 )
 from broker.service.broker import Broker
+from broker.topic.resize_obstacles import first_obstacle
 from broker.topic.retention.truncation import close_ledgers
 from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions import broadcast_groups
@@ -76,6 +77,8 @@ class LocalOperations:
                     raise refusal
                 return Prepared({"": 0})
             case OperationKind.RESIZE:
+                if proposal.is_automatic and (obstacle := await first_obstacle(found)):
+                    raise ResourceInUse(obstacle)
                 found.layout.check_resize(proposal.amount)
                 return Prepared()
         selected = _select_or_empty(found, proposal.subscription)

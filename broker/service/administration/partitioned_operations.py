@@ -57,6 +57,7 @@ class Plan(NamedTuple):
     partitions: Sequence[Prepared]
     record: SubscriptionRecord | None = None
     layout: Layout | None = None
+    reason: str = ""
 
 
 Planner = Callable[[PartitionedTopicRecord, Proposal], Awaitable[Plan | None]]
@@ -165,6 +166,7 @@ class PartitionedOperations:
             targets=tuple(one.targets for one in plan.partitions),
             record=plan.record,
             layout=plan.layout,
+            reason=plan.reason,
         )
         await self._operations.replace(operation, decided)
         return await self._finish(decided) + sum(one.skipped_messages for one in plan.partitions)

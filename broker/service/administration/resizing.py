@@ -18,6 +18,7 @@ from functools import partial
 
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
+from broker.cluster.balance.resize_decision import Resize, Size
 from broker.service.administration.operation_values import Prepared, Proposal, Removal
 from broker.service.administration.partitioned_operations import (
     PartitionedOperations,
@@ -27,10 +28,17 @@ from broker.service.administration.partitioned_operations import (
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.subscribing import Subscribing
 from broker.service.broker import Broker
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported, TopicNotFound
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidArgument,
+    NotSupported,
+    ResourceInUse,
+    TopicNotFound,
+)
 from magnetar.topic import TopicName
+from metadata.events import Kind
 from metadata.layouts import THIS_CLUSTER, Layout
-from metadata.levels import RESIZING
+from metadata.levels import AUTOMATIC_RESIZING, RESIZING
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import (
     PartitionedTopicRecord,
@@ -94,6 +102,30 @@ class Resizing:
             return await self._plan(record, wanted, partitions, first_removed)
 
         await self._operations.run(record, Proposal(kind=OperationKind.RESIZE), plan)
+
+    async def resize_automatically(self, resize: Resize) -> None:
+        """Make the leader's resize. Raises ResourceInUse if it is outdated or would do harm."""
+        if self._broker.format_level() < AUTOMATIC_RESIZING:
+            raise NotSupported("an older broker would not check the clients of its partitions")
+
+        async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan:
+            record = await self._current(record)
+            layout = record.current_layout
+            if Size(layout.partitions, layout.epoch) != resize.size:
+                raise ResourceInUse("it has been resized since its load was measured")
+            wanted = layout.resized(resize.partitions, self._broker.clock.wall_ms())
+            planned = await self._plan(record, wanted, 0, None, is_automatic=True)
+            change = f"its partitions went from {layout.partitions:,} to {resize.partitions:,}"
+            return planned._replace(reason=f"{change}, because {resize.reason}")
+
+        record = await self._resizable(resize.topic)
+        await self._operations.run(record, Proposal(kind=OperationKind.RESIZE), plan)
+
+    async def check_automatic_growth(self, topic: str) -> None:
+        """Raise the error with which one more partition would be refused. It changes nothing."""
+        record = await self._resizable(topic)
+        readable = max(record.partitions, record.current_layout.partitions + 1)
+        await self._check(record, readable, Proposal(kind=OperationKind.RESIZE, is_automatic=True))
 
     async def follow_peer(self, topic: str, peer: Layout, readable_partitions: int) -> None:
         """Start a layout epoch, unless the topic's layout covers a peer's already (Z4)."""
@@ -163,16 +195,24 @@ class Resizing:
         layout: Layout,
         min_partitions: int,
         first_removed: int | None,
+        *,
+        is_automatic: bool = False,
     ) -> Plan:
-        name = TopicName.parse(record.name)
         readable = max(record.partitions, layout.partitions, min_partitions)
-        check_partitions_keep_order(name, await self._broker.resolver.resolve(name), readable)
-        async with self._catalog.within_topic_limit(name, readable):
-            await self._operations.prepare(
-                record, Proposal(kind=OperationKind.RESIZE, subscription="", amount=first_removed)
-            )
+        proposal = Proposal(
+            kind=OperationKind.RESIZE, amount=first_removed, is_automatic=is_automatic
+        )
+        await self._check(record, readable, proposal)
         await self._subscribing.before_growth(record)
         return Plan([Prepared()] * readable, layout=layout)
+
+    async def _check(
+        self, record: PartitionedTopicRecord, readable: int, proposal: Proposal
+    ) -> None:
+        name = TopicName.parse(record.name)
+        check_partitions_keep_order(name, await self._broker.resolver.resolve(name), readable)
+        async with self._catalog.within_topic_limit(name, readable):
+            await self._operations.prepare(record, proposal)
 
     async def _finish_resize(self, topic: PartitionedTopicRecord, operation: Operation) -> None:
         layout, readable = operation.layout, len(operation.targets or ())
@@ -193,6 +233,12 @@ class Resizing:
             await self._change(topic, layout.epoch - 1, lambda one: replace(one, layout=changing))
         await self._routing.at_partitions(topic.name, partial(apply_at, operation), None)
         await self._change(topic, layout.epoch, lambda one: replace(one, layout=layout))
+        if operation.reason:
+            events = self._broker.parts.events
+            events.record(
+                Kind.RESIZE, topic.name, reason=operation.reason, time_ms=layout.changed_ms
+            )
+            await events.write()  # while the operation's record still has the reason
 
     async def _change(
         self, topic: PartitionedTopicRecord, epoch: int, change: Change

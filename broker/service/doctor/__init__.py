@@ -11,6 +11,7 @@ statistics.
 - `permission_rules`: permissions that do not apply to whom they name
 - `tenant_rules`: tenants that have reached a limit
 - `topic_rules`: why producers wait, and why space is not freed
+- `partition_rules`: topics that need more partitions
 - `offload_rules`: uploads, reads and deletions that fail at the object store
 - `subscription_rules`: why consumers get no messages
 - `loss_rules`: messages that deduplication drops, or that a filter skips by mistake

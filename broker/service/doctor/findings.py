@@ -65,6 +65,7 @@ class Code(StrEnum):
     NO_CONSUMERS = auto()
     NOT_ACKNOWLEDGING = auto()
     RATE_LIMITED = auto()
+    PARTITIONS_NEEDED = auto()
     MESSAGES_FAILING = auto()
     CONSUMERS_SLOW = auto()
     GROUP_TOPIC_MISSING = auto()

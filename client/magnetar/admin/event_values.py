@@ -14,8 +14,10 @@ class ClusterEvent:
     Attributes:
         time_ms: When it was first noticed, in milliseconds since the epoch.
         kind: `"broker_joined"`, `"broker_left"`, `"bookie_joined"`, `"bookie_left"`, `"takeover"`,
-            `"repair"`, `"refill"`, `"failover_started"` or `"failover"`. Releases may add others.
-        subject: The server that joined, left, took over or repaired; or the newly active cluster.
+            `"repair"`, `"refill"`, `"failover_started"`, `"failover"` or `"resize"`. Releases may
+            add others.
+        subject: The server that joined, left, took over or repaired; the newly active cluster; or
+            the topic that was resized automatically.
         text: A description for people. Its wording may change.
         former: The former owner, the replaced bookies, or the cluster that was active, if known.
         address: The address of a server that joined or left.

@@ -163,6 +163,30 @@ class TopicLoad:
 
 
 @dataclass(frozen=True, slots=True)
+class PartitionLoad:
+    """What the cluster needs to know of a topic or partition to decide about a resize.
+
+    Attributes:
+        topic: The full name of the topic or partition.
+        load: The load, in the same unit as `BrokerLoad.load`.
+        hot_key_share: The share of its latest messages that have the most frequent key. It is 0
+            unless the partition is too busy for its broker.
+        layout_epoch: The number of resizes of its topic.
+        layout_partitions: The number of partitions after the last resize, or 0 without one.
+        min_partitions: The lowest number of the policy `auto_resize_partitions`, or 0 without it.
+        max_partitions: The highest number of that policy, or 0 without it.
+    """
+
+    topic: str
+    load: float
+    hot_key_share: float = 0.0
+    layout_epoch: int = 0
+    layout_partitions: int = 0
+    min_partitions: int = 0
+    max_partitions: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class BrokerLoad:
     """The load of a broker.
 
@@ -171,12 +195,18 @@ class BrokerLoad:
         load: Messages per second plus KiB per second, in and out, over the last 10 to 20 seconds.
         topics: The number of topics and partitions that the broker serves.
         movable: The busiest topics that load balancing is currently allowed to move.
+        busy: The share of its capacity that the broker has used in the last 10 seconds, from 0 to
+            1. Its capacity is one core, or less if its container or other processes allow less.
+        partitions: The busiest topics and partitions, and all partitions with the policy
+            `auto_resize_partitions`.
     """
 
     broker_id: str
     load: float
     topics: int
     movable: tuple[TopicLoad, ...]
+    busy: float = 0.0
+    partitions: tuple[PartitionLoad, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

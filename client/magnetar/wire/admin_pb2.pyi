@@ -6221,6 +6221,7 @@ class PrepareOperationRequest(_message.Message):
     TYPE_FIELD_NUMBER: _builtins.int
     SETTINGS_FIELD_NUMBER: _builtins.int
     JOINING_FIELD_NUMBER: _builtins.int
+    AUTOMATIC_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     forwarded: _builtins.bool
     kind: _builtins.str
@@ -6230,6 +6231,8 @@ class PrepareOperationRequest(_message.Message):
     time_ms: _builtins.int
     type: _builtins.int
     joining: _builtins.int
+    automatic: _builtins.bool
+    """The leader proposes the resize, so it must harm no client."""
     @_builtins.property
     def settings(self) -> Global___SubscriptionSettings: ...
     def __init__(
@@ -6245,10 +6248,11 @@ class PrepareOperationRequest(_message.Message):
         type: _builtins.int = ...,
         settings: Global___SubscriptionSettings | None = ...,
         joining: _builtins.int = ...,
+        automatic: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "forwarded", b"forwarded", "initial_position", b"initial_position", "joining", b"joining", "kind", b"kind", "settings", b"settings", "subscription", b"subscription", "time_ms", b"time_ms", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "automatic", b"automatic", "forwarded", b"forwarded", "initial_position", b"initial_position", "joining", b"joining", "kind", b"kind", "settings", b"settings", "subscription", b"subscription", "time_ms", b"time_ms", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__amount: _TypeAlias = _typing.Literal["amount"]  # noqa: Y015
     _WhichOneofArgType__amount: _TypeAlias = _typing.Literal["_amount", b"_amount"]  # noqa: Y015
@@ -8494,6 +8498,45 @@ class TopicLoad(_message.Message):
 Global___TopicLoad: _TypeAlias = TopicLoad  # noqa: Y015
 
 @_typing.final
+class PartitionLoad(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    LOAD_FIELD_NUMBER: _builtins.int
+    HOT_KEY_SHARE_FIELD_NUMBER: _builtins.int
+    LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
+    LAYOUT_PARTITIONS_FIELD_NUMBER: _builtins.int
+    MIN_PARTITIONS_FIELD_NUMBER: _builtins.int
+    MAX_PARTITIONS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    load: _builtins.float
+    hot_key_share: _builtins.float
+    layout_epoch: _builtins.int
+    layout_partitions: _builtins.int
+    """0 if the topic was never resized."""
+    min_partitions: _builtins.int
+    """The range of the policy auto_resize_partitions, or 0."""
+    max_partitions: _builtins.int
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        load: _builtins.float = ...,
+        hot_key_share: _builtins.float = ...,
+        layout_epoch: _builtins.int = ...,
+        layout_partitions: _builtins.int = ...,
+        min_partitions: _builtins.int = ...,
+        max_partitions: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hot_key_share", b"hot_key_share", "layout_epoch", b"layout_epoch", "layout_partitions", b"layout_partitions", "load", b"load", "max_partitions", b"max_partitions", "min_partitions", b"min_partitions", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartitionLoad: _TypeAlias = PartitionLoad  # noqa: Y015
+
+@_typing.final
 class BrokerLoad(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8501,12 +8544,18 @@ class BrokerLoad(_message.Message):
     LOAD_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     MOVABLE_FIELD_NUMBER: _builtins.int
+    BUSY_FIELD_NUMBER: _builtins.int
+    PARTITIONS_FIELD_NUMBER: _builtins.int
     broker_id: _builtins.str
     load: _builtins.float
     """Messages per second plus KiB per second, in and out."""
     topics: _builtins.int
+    busy: _builtins.float
+    """The share of its capacity that the broker uses, from 0 to 1."""
     @_builtins.property
     def movable(self) -> _containers.RepeatedCompositeFieldContainer[Global___TopicLoad]: ...
+    @_builtins.property
+    def partitions(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartitionLoad]: ...
     def __init__(
         self,
         *,
@@ -8514,10 +8563,12 @@ class BrokerLoad(_message.Message):
         load: _builtins.float = ...,
         topics: _builtins.int = ...,
         movable: _abc.Iterable[Global___TopicLoad] | None = ...,
+        busy: _builtins.float = ...,
+        partitions: _abc.Iterable[Global___PartitionLoad] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "load", b"load", "movable", b"movable", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "busy", b"busy", "load", b"load", "movable", b"movable", "partitions", b"partitions", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from magnetar.errors import ResourceExists, TopicNotFound
+from tenants.partition_range import AUTO_RESIZE
 from tests.lifecycle.checks import check_standby, check_topic
 from tests.lifecycle.model import BY_PATTERN, Topic
 from tests.lifecycle.steps.backlogs import create_subscription, delete_subscription, once_unused
@@ -79,6 +80,33 @@ async def resize(world: World, topic: Topic) -> None:
     world.note(f"to {partitions}")
     resizing = once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
     await asyncio.gather(world.publish(topic, world.random.randint(1, 14)), resizing)
+    await _note_resize(world, topic, partitions)
+
+
+@step(3, lambda world: [one for one in open_topics(world) if one.partitions])
+async def resize_automatically(world: World, topic: Topic) -> None:
+    """Give the policy one size. If something prevents the resize, ask for it by hand."""
+    sizes = [size for size in range(1, MAX_PARTITIONS + 1) if size != topic.partitions]
+    partitions = world.random.choice(sizes)
+    messages = world.random.randint(1, 14)
+    world.note(f"to {partitions}")
+    before = await world.admin.topics.get(full(topic))
+    await world.admin.topics.stats(full(topic))  # the leader sees only loaded topics
+    await world.admin.policies.set({AUTO_RESIZE: f"{partitions}-{partitions}"}, topic=full(topic))
+    await asyncio.gather(world.publish(topic, messages), world.active.act_as_leaders())
+    await world.admin.policies.set({AUTO_RESIZE: None}, topic=full(topic))
+    await require_eventually(lambda: not world.active.has_resizable(), "the policy is gone")
+    after = await world.admin.topics.get(full(topic))
+    resizes = after.layout_epoch - before.layout_epoch
+    world.note("by the policy" if resizes else "by hand")
+    require(resizes <= 1, MANUAL, f"{topic} was resized {resizes} times")
+    is_forbidden = world.standby or topic.delayed or topic.compacted_keys
+    require(not (resizes and is_forbidden), MANUAL, f"{topic} was resized despite an obstacle")
+    await once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
+    await _note_resize(world, topic, partitions)
+
+
+async def _note_resize(world: World, topic: Topic, partitions: int) -> None:
     topic.set_partitions(partitions)
     topic.is_resized = True
     topic.imported = []  # the import keeps its partitions, so it continues under a new name

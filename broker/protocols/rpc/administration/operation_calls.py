@@ -35,6 +35,7 @@ class OperationCalls:
                 type=SubscriptionKind(request.type),
                 settings=_settings_of(request.settings) if request.HasField("settings") else None,
                 joining=Joining(request.joining),
+                is_automatic=request.automatic,
             )
         except ValueError as error:
             raise NotSupported(f"this broker does not support the operation: {error}") from error
@@ -76,6 +77,7 @@ class RemoteOperations:
             time_ms=proposal.time_ms,
             type=proposal.type,
             joining=proposal.joining,
+            automatic=proposal.is_automatic,
             settings=None if proposal.settings is None else _settings_message(proposal.settings),
         )
         reply = await invoke(self._transport, "PrepareOperation", request, pb.PrepareOperationReply)

@@ -38,6 +38,7 @@ from metadata.topics import TopicRecord
 from tenants.discarding import discard_reasons, drops_backlog
 from tenants.errors import PolicyError
 from tenants.global_order import check_partitions_keep_order
+from tenants.partition_range import partition_range
 from tenants.policies import Level, TopicPolicies
 
 
@@ -201,6 +202,8 @@ class _TopicPlan:
                 f"{self} is not partitioned, which cannot change; remove the line"
             )
         self._check_partitions(partitions)
+        if partition_range(self.after.auto_resize_partitions).highest:
+            return  # the file's number is the one with which the topic is created
         check_partitions_keep_order(self.name, self.after, max(partitions, current))
         self.draft.require_level(RESIZING)
         await services.permit(Resource.of(self.name), "topics.resize")

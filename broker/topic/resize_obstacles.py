@@ -1,0 +1,85 @@
+"""Finds what an automatic resize would harm in one partition. A manual resize ignores it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from broker.topic.forwarding.forward_queue import is_forwarding
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.retention import holds
+from broker.topic.subscriptions.subscription import Subscription
+from broker.topic.topic import Topic
+from magnetar.topic import TopicName
+from metadata.layouts import mark_at
+
+STUCK_MS: Final = 60_000
+"""A message is stuck if its subscription has acknowledged one that is this much newer."""
+_FOLLOWING_KINDS: Final = (
+    holds.SUBSCRIPTION,
+    holds.FIRST_SUBSCRIPTION,
+    holds.SKIPPED,
+    holds.TRANSACTION,
+)
+
+
+async def first_obstacle(topic: Topic) -> str:
+    """Return why the partition's topic must not be resized automatically now, or ""."""
+    if found := next(_obstacles(topic), ""):
+        return found
+    for subscription in topic.durable_subscriptions():
+        if await _is_stuck(subscription, topic.log):
+            return (
+                f"subscription {subscription.name!r} has left an old message unacknowledged, and"
+                " would stop at a resize"
+            )
+    return ""
+
+
+def _obstacles(topic: Topic) -> Iterator[str]:
+    if len(topic.policies.clusters) > 1 or topic.holds.of_kind(holds.PEER):
+        yield "it is replicated, and a resize would also apply to the clients of the other clusters"
+    if topic.compactor.has_policy or topic.log.compacted_run is not None:
+        yield "it is compacted, and a key's old value would stay in another partition"
+    yield from topic.layout.clients_that_stay(forwarders=False)
+    for hold in topic.holds:
+        if hold.kind not in _FOLLOWING_KINDS:
+            yield f"{hold} has positions in its partitions"
+    if topic.schedule.count or topic.schedule.in_flight:
+        yield "it has delayed messages, which would stay in their partitions"
+    marks = topic.log.layout_marks
+    for subscription in topic.durable_subscriptions():
+        if subscription.delete_record is None and not topic.layout.is_draining:
+            yield f"subscription {subscription.name!r} belongs to single partitions"
+        floor = subscription.epoch_order.finished_floor()
+        if marks and mark_at(marks, floor).epoch < marks[-1].epoch:
+            yield f"subscription {subscription.name!r} has not passed the last resize"
+    # Every producer opens the first partition, but it may leave a draining one while it runs.
+    if TopicName.parse(topic.name).partition == 0:
+        yield from _absent_names(topic)
+
+
+def _absent_names(topic: Topic) -> Iterator[str]:
+    """Only a connected producer shows whether it sets sequence ids."""
+    for source in topic.state.sources:
+        is_absent = source.name not in topic.publishing.producers
+        if is_absent and not source.automatic and not is_forwarding(source.name):
+            yield (
+                f"the producer name {source.name!r} is not connected, and may be bound to its"
+                " partitions; connect it, or remove it with `magnetar admin topics"
+                " forget-producers`"
+            )
+
+
+async def _is_stuck(subscription: Subscription, log: TopicLog) -> bool:
+    cursor = subscription.cursor
+    if not subscription.dispatcher.mode.guarded or not cursor.acknowledged_above_floor:
+        return False
+    oldest_ms = await _append_time_ms(log, cursor.floor)
+    newest_ms = await _append_time_ms(log, cursor.highest - 1)
+    return newest_ms - oldest_ms > STUCK_MS
+
+
+async def _append_time_ms(log: TopicLog, ordinal: int) -> int:
+    entry = await log.next_readable(await log.before_ordinal(ordinal))
+    return log.append_time_ms if entry is None else entry.append_time_ms
