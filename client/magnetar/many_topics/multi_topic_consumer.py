@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from itertools import chain, groupby
 from typing import Final
@@ -305,7 +306,10 @@ class MultiTopicConsumer(Consumer):
     # The subscription.
 
     async def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         self._refuse_if_ended()
         ends = (MessageId.earliest, MessageId.latest)

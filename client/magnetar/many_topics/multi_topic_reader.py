@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from datetime import datetime
 from functools import partial
 from typing import Generic
 
@@ -123,7 +124,10 @@ class MultiTopicReader(Closable, Generic[Value]):
         )
 
     async def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         """Continue reading at another position; see `Reader.seek`.
 

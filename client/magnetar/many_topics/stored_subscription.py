@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from datetime import datetime
 
 from magnetar.admin.any_broker import AnyBroker
 from magnetar.admin.subscriptions import Subscriptions
@@ -96,7 +97,9 @@ class StoredSubscription:
         with suppress(NotSupported, SubscriptionNotFound):
             await invoke(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
 
-    async def seek(self, topic: TopicName, where: MessageId | int | InitialPosition) -> None:
+    async def seek(
+        self, topic: TopicName, where: MessageId | datetime | int | InitialPosition
+    ) -> None:
         """Move the subscription in all partitions, to a time or to an end."""
         if isinstance(where, MessageId):
             is_earliest = where == MessageId.earliest

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime
 from typing import Generic, Self
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
@@ -317,7 +318,10 @@ class Consumer(Closable, Generic[Value]):
 
     @abstractmethod
     async def seek(
-        self, where: MessageId | int | InitialPosition, *, start_message_id_inclusive: bool = True
+        self,
+        where: MessageId | datetime | int | InitialPosition,
+        *,
+        start_message_id_inclusive: bool = True,
     ) -> None:
         """Move the subscription to another position. This affects all its consumers.
 
