@@ -17,6 +17,7 @@ from broker.cluster.lag_report import report_lag
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.peers.sharing import Sharing
 from broker.service.context import BrokerContext
+from broker.service.monitoring.lags import keep_ages
 from broker.service.parts import BrokerParts
 from magnetar.errors import MagnetarError
 from metadata.held_level import HeldLevel
@@ -91,6 +92,7 @@ class BrokerRunner:
         self.spawn(parts.inventory.run(), "inventory")
         self.spawn(parts.tenant_usage.run(), "tenant usage")
         self.spawn(parts.history.run(), "history")
+        self.spawn(keep_ages(parts.registry, self._context.clock), "ages of backlogs")
         self.spawn(parts.ledger_census.run(), "ledger census")
         self.spawn(parts.backups.run_reads(), "backup status")
 

@@ -14,6 +14,7 @@
 - `dead_letter_detection`: recognises dead-letter topics.
 - `dead_letter_targets`: records the dead-letter topics that the subscriptions name.
 - `meters`, `traffic`: counters for metrics and load balancing.
+- `lag_meter`: the rates at which the backlog of a subscription or group grows and shrinks.
 - `on_done`: turns a completion callback into an awaitable.
 
 Subpackages (each may import only the ones below it):

@@ -324,6 +324,8 @@ class Topic:
         """Take a sample of each traffic counter, for computing rates."""
         for counter in self.traffic_counters():
             counter.sample(now_s)
+        for subscription in self.state.subscriptions.values():
+            subscription.lag_meter.sample(subscription.lag_totals)
 
     def refuse_if_closing(self) -> None:
         if self.closing:

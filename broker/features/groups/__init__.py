@@ -14,6 +14,7 @@ coordinator, and its state ledger stores the members and commits.
 - `coordinator`: runs the groups of one topic, and stores their state.
 - `expiry`: when groups and their offsets expire.
 - `activity`: why groups have rebalanced, and the users of their members.
+- `commit_rates`: how fast the groups of a partition commit.
 - `views`: shows the groups of all types in one form, for administrators.
 - `store`, `records`: what a coordinator stores.
 - `offset_mirror`: copies committed offsets to their partitions, and translated ones back.

@@ -13,6 +13,7 @@ from typing import Final
 
 from broker.features.groups import records
 from broker.features.groups.api import NO_OFFSET, MirroredOffset
+from broker.features.groups.commit_rates import CommitRates
 from broker.features.groups.coordinator import Coordinator, GroupContext
 from broker.features.groups.records import GroupPositioned, GroupRecord, OffsetsPending
 from broker.features.groups.share_members import ShareMembers
@@ -44,6 +45,7 @@ class Groups(TopicFeature):
         self._context = context
         self._store = GroupStore()
         self.positions: dict[str, GroupPositioned] = {}
+        self.commits = CommitRates(topic.log, context.clock)
         self.coordinator: Coordinator | None = None
         self.share_members = ShareMembers(context.limits, context.clock)
 
@@ -68,6 +70,7 @@ class Groups(TopicFeature):
                 mirrored.group, offset, mirrored.time_ms, mirrored.reset_ms, mirrored.is_translated
             )
             self.translation.committed(record)  # first, so that a retry repeats it after a crash
+            self.commits.count(known, record)
             self.restore(record)
             self._translate_soon()
             await done(partial(self._topic.write_state, record))
@@ -124,6 +127,7 @@ class Groups(TopicFeature):
         return bool(topic.state.replication.groups)
 
     def loaded(self) -> None:
+        self.commits.sample(self.positions)
         if self._store.names or self._store.unmirrored:
             self.open_coordinator()
         self._translate_soon()
@@ -137,6 +141,7 @@ class Groups(TopicFeature):
             self._context.on_commit()
 
     def maintain(self) -> None:
+        self.commits.sample(self.positions)
         self._translate_soon()
         if self.coordinator is not None:
             self.coordinator.maintain()

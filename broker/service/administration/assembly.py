@@ -207,7 +207,7 @@ def administration_of(
         members=members,
         placement=Placement(topics, cluster, members, broker.ledgers),
         events=EventListing(store, broker.parts.events),
-        backlogs=BacklogListing(broker, routing),
+        backlogs=BacklogListing(broker, routing, groups, queues),
         clusters=ClusterAdministration(store),
         sharing=sharing,
         sharing_rights=SharingRights(broker.access),

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from broker.topic.lag_meter import sum_of_lags
 from broker.topic.publishing.duplicates import DIFFERENT
 from magnetar.admin.topic_values import (
     Blocked,
@@ -185,10 +185,18 @@ def _sum_of_holds(partitions: Sequence[TopicStats]) -> tuple[HoldStats, ...]:
 
 
 def _sum_of_groups(partitions: Sequence[TopicStats]) -> tuple[GroupStats, ...]:
-    backlogs = Counter[str]()
+    by_name: dict[str, list[GroupStats]] = {}
     for partition in partitions:
-        backlogs.update({one.name: one.backlog_messages for one in partition.groups})
-    return tuple(GroupStats(*one) for one in sorted(backlogs.items()))
+        for group in partition.groups:
+            by_name.setdefault(group.name, []).append(group)
+    return tuple(
+        GroupStats(
+            name,
+            sum(one.backlog_messages for one in parts),
+            lag=sum_of_lags([one.lag for one in parts]),
+        )
+        for name, parts in sorted(by_name.items())
+    )
 
 
 def _sum_of_peers(partitions: Sequence[TopicStats]) -> tuple[ReplicationStats, ...]:
@@ -212,7 +220,7 @@ def sum_of_links(cluster: str, parts: Sequence[ReplicationStats]) -> Replication
         backlog_bytes=sum(one.backlog_bytes for one in parts),
         backlog_seconds=max(one.backlog_seconds for one in parts),
         pending_acknowledgements=sum(one.pending_acknowledgements for one in parts),
-        subscriptions=tuple(map(_sum_of_lags, lags.values())),
+        subscriptions=tuple(map(_sum_of_pending, lags.values())),
         waiting=next((one.waiting for one in parts if one.waiting), ""),
         outgoing=sum((one.outgoing for one in parts), Traffic()),
         dropped_messages=sum(one.dropped_messages for one in parts),
@@ -221,7 +229,7 @@ def sum_of_links(cluster: str, parts: Sequence[ReplicationStats]) -> Replication
     )
 
 
-def _sum_of_lags(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
+def _sum_of_pending(parts: Sequence[SubscriptionLag]) -> SubscriptionLag:
     return SubscriptionLag(
         parts[0].name,
         sum(one.pending_acknowledgements for one in parts),
@@ -268,6 +276,7 @@ def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> Subscri
         members=tuple(members),
         backlog_messages=slowest.backlog_messages,
         aborted_messages=slowest.aborted_messages,
+        lag=slowest.lag,
         scheduled_messages=max(member.scheduled_messages for member in members),
         backlog_bytes=max(member.backlog_bytes for member in members),
     )
@@ -287,5 +296,6 @@ def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
         skipped_tags=_sum_of_tags(parts),
         last_acknowledged_ms=max(part.last_acknowledged_ms for part in parts),
         last_delivered_ms=max(part.last_delivered_ms for part in parts),
+        lag=sum_of_lags([part.lag for part in parts]),
         **sums,
     )

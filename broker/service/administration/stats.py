@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from broker.api.requests import SubscriptionKind
-from broker.features.groups.feature import group_backlogs, unloaded_group_backlogs
+from broker.features.groups.feature import GROUP
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt_exchange.feature import MqttExchange
 from broker.features.queues.feature import Queues
 from broker.service.administration.merging import group_of_members
 from broker.service.administration.producer_names import count_idle_names
+from broker.service.monitoring import lags
 from broker.topic.dispatch.subscription_stats import Block, abbreviate_names
+from broker.topic.lag_meter import unloaded_lag
 from broker.topic.retention import space_report
 from broker.topic.retention.backlog_summary import SHOWN_HOLDS
 from broker.topic.retention.holds import SUBSCRIPTION
@@ -95,7 +97,7 @@ async def topic_stats(
         replication=topic.replication.peers(),
         origins=topic.replication.origins(),
         draining=_draining(topic),
-        groups=tuple(GroupStats(*one) for one in sorted(group_backlogs(topic).items())),
+        groups=_groups(lags.groups_of(topic)),
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=holds,
         duplicates=duplicates,
@@ -103,6 +105,13 @@ async def topic_stats(
         queue=queues.own.queue.name
         if (queues := topic.features.get(Queues)) and queues.own
         else "",
+    )
+
+
+def _groups(groups: Iterable[lags.Consuming]) -> tuple[GroupStats, ...]:
+    return tuple(
+        GroupStats(one.name, one.backlog_messages, lag=one.lag())
+        for one in sorted(groups, key=lambda one: one.name)
     )
 
 
@@ -123,6 +132,7 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
                 backlog_messages=messages,
                 blocked=(Blocked(Block.NO_CONSUMERS.name.lower(), Block.NO_CONSUMERS.value),),
                 oldest_backlog_ms=oldest_ms,
+                lag=unloaded_lag(messages, oldest_ms),
             )
         )
     subscriptions = tuple(
@@ -135,7 +145,7 @@ def unloaded_stats(topic: str, state: UnloadedState) -> TopicStats:
         storage_bytes=state.storage_bytes,
         scheduled_bytes=state.scheduled_bytes,
         subscriptions=subscriptions,
-        groups=tuple(GroupStats(*one) for one in sorted(unloaded_group_backlogs(state).items())),
+        groups=_groups(one for one in lags.of_unloaded(state) if one.kind == GROUP.code),
         holds=tuple(sorted([*holds, *state.holds], key=lambda one: -one.backlog_messages)),
         offload=_unloaded_offload(state),
     )
@@ -283,7 +293,7 @@ def stats_of(
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
-    counts = subscription.dispatch_counts()
+    counts, oldest_ms = subscription.dispatch_counts(), topic.backlogs.oldest_ms(subscription)
     dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
@@ -324,7 +334,8 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         max_deliveries=now.max_deliveries,
         dead_letter_topic=now.dead_letter_topic,
         replicated=name in topic.replication.subscriptions,
-        oldest_backlog_ms=topic.backlogs.oldest_ms(subscription),
+        oldest_backlog_ms=oldest_ms,
+        lag=subscription.lag_meter.read(subscription.lag_totals, now.backlog, oldest_ms),
         scheduled_messages=topic.scheduled_for(subscription),
         backlog_bytes=topic.log.index.bytes_from(subscription.cursor.floor) if now.backlog else 0,
         last_acknowledged_ms=subscription.acknowledging.last_acknowledged_ms,

@@ -5,6 +5,7 @@ Nothing here loads a topic. Only `tenant_usage` and `server_events` write to the
 - `inventory`: follows the records of this broker's share of all topics, loaded or not
 - `stored_states`: reads what features have stored in the unloaded ones
 - `usage`: one row of figures for each topic
+- `lags`: the lag of each subscription and group, and the ages of their backlogs
 - `tenant_usage`: the usage of tenants with limits, and each broker's share of their rates
 - `history`: the broker's rates, latency, backlog and storage over the last hour
 - `topic_history`: the same hour for each topic, subscription and group

@@ -587,6 +587,14 @@ class Dispatcher(Generic[C]):
         """Return the current figures, in constant time."""
         return counts_of(self._sender)
 
+    @property
+    def failed_messages(self) -> int:
+        return self._outcomes.failed_messages
+
+    @property
+    def filtered_messages(self) -> int:
+        return self._reader.skipped.messages
+
     def waiting_keys(self) -> WaitingKeys:
         return waiting_keys(self._outstanding.order)
 

@@ -54,6 +54,8 @@ class OutcomeHandler:
 
         The bitmaps survive `Dispatcher.restart`, which does not stop the dead-lettering.
         """
+        self.failed_messages = 0
+        """The deliveries that were rejected or timed out, but not those of consumers that left."""
         self._closed = False
 
     # --- redelivery
@@ -63,6 +65,8 @@ class OutcomeHandler:
         if (found := self._outstanding.take_back(key, consumer, mask)) is None:
             return
         sent, taken = found
+        if failure.counted and failure is not LEFT:
+            self.failed_messages += sum(hit.bit_count() for hit, _, _ in taken)
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
         # An early chunk cannot be acknowledged without the later chunks.
@@ -137,6 +141,8 @@ class OutcomeHandler:
         Such messages exist because the dispatcher may drop its in-flight records to save memory.
         """
         returned = Returned.untracked(entry, keys=None)
+        if failure.counted:
+            self.failed_messages += mask.bit_count()
         self._requeue(returned, mask, before.count, before.reason, failure)
 
     def defer_if_needed(

@@ -56,6 +56,8 @@ class BacklogSummary:
         self._compactor = compactor
         self._oldest: dict[tuple[str, str], tuple[int, int]] = {}
         """The offset and append time of each backlog's oldest message, when it was last read."""
+        self._appended_ms = 0
+        """The time of the topic's last message at that read."""
 
     async def read_ages(self) -> None:
         """Read the oldest message of each backlog whose start has moved, largest backlog first."""
@@ -82,12 +84,28 @@ class BacklogSummary:
                             with suppress(StoreUnavailable), short_wait():
                                 times_ms[start] = await self._owed.append_time_ms(start)
         self._oldest = {key: (at, times_ms[at]) for key, at in starts.items() if at in times_ms}
+        self._appended_ms = self._log.append_time_ms
         return has_read
+
+    def forget_ages(self, kinds: tuple[str, ...]) -> None:
+        """Note that the backlogs of these kinds are gone."""
+        self._oldest = {key: one for key, one in self._oldest.items() if key[0] not in kinds}
 
     def oldest_ms(self, subscription: Subscription) -> int:
         """Return when the backlog's oldest message was stored, as of the last `read_ages`, or 0."""
         known = self._oldest.get((SUBSCRIPTION.code, subscription.name))
         return known[1] if known and subscription.backlog_messages else 0
+
+    def estimated_ms(self, hold: Hold) -> int:
+        """Return about when the oldest message of a backlog was stored, or 0, without I/O.
+
+        A backlog that has advanced since `read_ages` is assumed to have kept its distance from the
+        topic's last message, so that a consumer that keeps up does not seem to fall behind.
+        """
+        start, oldest_ms = self._oldest.get((hold.kind.code, hold.name), (0, 0))
+        if oldest_ms and start < self._holds.oldest_message(hold):
+            return oldest_ms + self._log.append_time_ms - self._appended_ms
+        return oldest_ms
 
     def stats(self) -> tuple[HoldStats, ...]:
         """Return the transactions and the backlogs, largest first, with the last read ages."""

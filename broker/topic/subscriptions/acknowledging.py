@@ -57,6 +57,8 @@ class Acknowledging:
         self._clock = clock
         self._level = level
         self.last_acknowledged_ms = 0
+        self.acknowledged_messages = 0
+        """It leaves out the messages that expire, or that an operator discards."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._returns = PendingFutures()
         """The tasks that read the inputs of aborted transactions, to redeliver them."""
@@ -83,6 +85,7 @@ class Acknowledging:
         self.last_acknowledged_ms = self._clock.wall_ms()
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
         invalid: InvalidArgument | None = None
+        before = self.mark()
         if individual:
             individual = self._dispatcher.acknowledge_in_runs(individual)
         requested = [(self._acknowledge_one, position) for position in individual]
@@ -98,6 +101,7 @@ class Acknowledging:
                 acknowledge(*span, position)
             except InvalidArgument as error:
                 invalid = invalid or error
+        self._count_since(before)
         if unknown:
             self.spawn(self._acknowledge_unknown(unknown, invalid, on_done))
         else:
@@ -111,8 +115,19 @@ class Acknowledging:
         self._writer.when_durable(complete, is_awaited=is_awaited)
         self._dispatcher.capacity_freed()
 
-    def committed(self) -> None:
-        """Note that a transaction's acknowledgements have been applied."""
+    def mark(self) -> tuple[int, int]:
+        """Return the cursor's state, from which acknowledgements are counted without a loop."""
+        cursor = self._progress.cursor
+        return cursor.floor, cursor.acknowledged_above_floor
+
+    def _count_since(self, mark: tuple[int, int]) -> None:
+        cursor = self._progress.cursor
+        passed = cursor.gaps.count(mark[0], cursor.floor)
+        self.acknowledged_messages += passed + cursor.acknowledged_above_floor - mark[1]
+
+    def committed(self, mark: tuple[int, int]) -> None:
+        """Note that a transaction's acknowledgements have been applied since `mark`."""
+        self._count_since(mark)
         self.last_acknowledged_ms = self._clock.wall_ms()
 
     def since_seek(
@@ -168,7 +183,9 @@ class Acknowledging:
                 if epoch != self._progress.epoch:
                     break
                 if entry is not None:
+                    before = self.mark()
                     acknowledge(entry.first_ordinal, entry.count, position)
+                    self._count_since(before)
             except InvalidArgument as error:
                 invalid = invalid or error
             except MagnetarError as error:
@@ -256,7 +273,9 @@ class Acknowledging:
 
     def acknowledge_ordinals(self, ranges: Iterable[tuple[int, int, int]]) -> None:
         """Acknowledge ranges of ordinals, as `Progress.acknowledge_ranges` describes."""
+        before = self.mark()
         if self._progress.acknowledge_ranges(ranges):
+            self._count_since(before)
             self._dispatcher.settle_acknowledged()
             self._writer.write_soon()
             self._dispatcher.schedule()

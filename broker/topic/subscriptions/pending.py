@@ -99,11 +99,12 @@ class PendingAcknowledgements:
 
     def apply(self, record: AcknowledgementsPending) -> None:
         """Acknowledge the messages of a committed transaction's record."""
+        before = self._acknowledging.mark()
         for one in record.entries:
             self._acknowledging.acknowledge_mask(StoredEntry(*one[:4], 0, b""), one.mask)
         self._acknowledging.acknowledge_below(record.floor)
         self._expiry.forget_below(self._subscription.cursor.floor)
-        self._acknowledging.committed()
+        self._acknowledging.committed(before)
         self._subscription.wake()
 
     def protect(self, records: Sequence[AcknowledgementsPending]) -> None:

@@ -33,6 +33,7 @@ from broker.topic.dispatch.failure import Failure
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.subscription_stats import Block, DispatchCounts
+from broker.topic.lag_meter import LagMeter, LagTotals
 from broker.topic.log.epoch_gate import EpochGate, EpochWait
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.stored_entry import StoredEntry
@@ -78,6 +79,7 @@ from broker.topic.subscriptions.subscription_options import (
     failures_block_keys,
 )
 from broker.topic.subscriptions.write_timer import WriteTimer
+from broker.topic.traffic import WINDOW_S
 from ledger.position import Position
 from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.together import all_done
@@ -210,7 +212,9 @@ class Subscription:
         self.options = SubscriptionOptions(self)
         self.expiry = Expiry(self)
         self._partition = TopicName.parse(host.name).partition
+        self._clock = clock
         self._create_parts(clock)
+        self.lag_meter = LagMeter(self.lag_totals, clock)
         self.delete_record: Callable[[], Awaitable[None]] | None = None
         """A function that deletes the subscription from the metadata store.
 
@@ -378,6 +382,12 @@ class Subscription:
         """The exact number of unacknowledged messages."""
         behind = self._log.messages_between(self.cursor.floor, self._log.end_ordinal)
         return max(0, behind - self.cursor.acknowledged_above_floor)
+
+    @property
+    def lag_totals(self) -> LagTotals:
+        dispatcher = self.dispatcher
+        acknowledged = self.acknowledging.acknowledged_messages + dispatcher.filtered_messages
+        return LagTotals(self._log.end_ordinal, acknowledged, dispatcher.failed_messages)
 
     @property
     def cleared_messages(self) -> int:
@@ -562,6 +572,9 @@ class Subscription:
 
     def admit(self, session: ConsumerSession, request: OpenConsumer) -> None:
         """Add a consumer that has passed the checks of `admission`."""
+        idle_ms = self._clock.wall_ms() - self.dispatcher.counts().last_delivered_ms
+        if not self.consumers and idle_ms > WINDOW_S * 1000:
+            self.lag_meter.restart(self.lag_totals)
         self.absences.admit(session, request, self._log.load_id)
         # Pulsar's clients do not say whether they reconnect.
         is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)
@@ -811,6 +824,7 @@ class Subscription:
     def loaded(self, *, replicated: bool = False) -> None:
         """Finish recovery after the last `restore`."""
         self.progress.loaded(self._log.end_ordinal)
+        self.lag_meter.restart(self.lag_totals)
         self.dispatcher.assume_sent_below(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()

@@ -108,13 +108,20 @@ def _waiting_reasons(
         text = f"{keys.draining} keys wait for unacknowledged messages of {names}"
         yield Blocked(Block.DRAINING_KEY, text)
     if keys.held:
-        text = f"{keys.held} keys wait until a failed message with the same key succeeds"
+        waiting = "1 key waits" if keys.held == 1 else f"{keys.held} keys wait"
+        text = f"{waiting} until a failed message with the same key succeeds"
         yield Blocked(Block.HELD_KEY, text)
     if counts.delayed:
-        yield Blocked(Block.DELAYED, f"{counts.delayed} messages wait for their redelivery delay")
+        yield Blocked(Block.DELAYED, _waiting_for_delay(counts.delayed))
     if counts.exhausted:
         text = f"{counts.exhausted} messages are on their way to {subscription.dead_letter_target}"
         yield Blocked(Block.DEAD_LETTERING, text)
+
+
+def _waiting_for_delay(messages: int) -> str:
+    if messages == 1:
+        return "1 message waits for its redelivery delay"
+    return f"{messages} messages wait for their redelivery delay"
 
 
 def _transaction_text(transaction: OpenTransaction) -> str:

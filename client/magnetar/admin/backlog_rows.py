@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from magnetar.admin.topic_values import SubscriptionStats, TopicStats
+from magnetar.admin.topic_values import Lag, SubscriptionStats, TopicStats
 
 QUEUE: Final = "queue"
 GROUP: Final = "Kafka group"
@@ -25,6 +25,7 @@ class BacklogRow(NamedTuple):
     unacknowledged_messages: int | None = None
     messages_per_second: float | None = None
     subscription: SubscriptionStats | None = None
+    lag: Lag | None = None
 
 
 def backlog_rows(stats: TopicStats) -> list[BacklogRow]:
@@ -32,7 +33,14 @@ def backlog_rows(stats: TopicStats) -> list[BacklogRow]:
     rows = [_of_subscription(one, stats.queue) for one in stats.subscriptions]
     oldest = {one.name: one.oldest_backlog_ms for one in stats.holds if one.kind == "group"}
     rows += (
-        BacklogRow(one.name, GROUP, len(one.members), one.backlog_messages, oldest.get(one.name, 0))
+        BacklogRow(
+            one.name,
+            GROUP,
+            len(one.members),
+            one.backlog_messages,
+            oldest.get(one.name, 0),
+            lag=one.lag,
+        )
         for one in stats.groups
     )
     if (mqtt := stats.mqtt) is not None and mqtt.subscriptions:
@@ -60,4 +68,5 @@ def _of_subscription(stats: SubscriptionStats, queue: str) -> BacklogRow:
         unacknowledged_messages=stats.unacknowledged_messages,
         messages_per_second=stats.outgoing.messages_per_second,
         subscription=stats,
+        lag=stats.lag,
     )

@@ -5,21 +5,26 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from magnetar.admin.pages import PageInfo
+from magnetar.admin.topic_values import Lag
 from magnetar.message_id import MessageId
 
 
 @dataclass(frozen=True, slots=True)
 class SubscriptionBacklog:
-    """The backlog of a subscription, summed over the partitions in which it has one.
+    """The backlog of a subscription, queue or Kafka group, summed over the partitions.
 
     Attributes:
         topic: The topic's full name.
-        subscription: The subscription's name.
+        subscription: The name of the subscription or group.
         member: The member of a broadcast group, or "".
         backlog_messages: The messages that are not acknowledged yet.
         unacknowledged_messages: Those of them that consumers have received.
         consumers: The most consumers that one of these partitions has.
         loaded: Whether a broker has loaded one of them. If not, the figures date from the unload.
+        kind: `"subscription"`, which includes queues, or `"group"`. Empty from a broker of release
+            0.5 or older.
+        queue: The name of the queue that the subscription is, or "".
+        lag: The backlog's age and rates. None from a broker of release 0.5 or older.
     """
 
     topic: str
@@ -29,6 +34,9 @@ class SubscriptionBacklog:
     unacknowledged_messages: int = 0
     consumers: int = 0
     loaded: bool = False
+    kind: str = "subscription"
+    queue: str = ""
+    lag: Lag | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,12 @@ class Subscriptions:
         return tuple(reply.names)
 
     async def backlogs(
-        self, *, tenant: str = "", namespace: str = "", page: PageRequest | None = None
+        self,
+        *,
+        tenant: str = "",
+        namespace: str = "",
+        page: PageRequest | None = None,
+        include_all: bool = False,
     ) -> BacklogList:
         """List the subscriptions that have a backlog, without loading any topic.
 
@@ -76,13 +81,19 @@ class Subscriptions:
             tenant: Only those of this tenant.
             namespace: Only those of this namespace, as tenant/namespace.
             page: The rows to return. It searches the names, and sorts by `topic`, `subscription`,
-                `backlog` or `consumers`. By default, the largest backlog comes first.
+                `backlog`, `consumers`, `age`, `published`, `acknowledged`, `failed` or `drain`.
+                By default, the largest backlog comes first.
+            include_all: Also list Kafka's consumer groups, and the subscriptions of loaded topics
+                that have no backlog.
 
         Returns:
             One page of the list.
         """
         request = pb.ListBacklogsRequest(
-            tenant=tenant, namespace=namespace, page=page_message(page or PageRequest())
+            tenant=tenant,
+            namespace=namespace,
+            page=page_message(page or PageRequest()),
+            include_all=include_all,
         )
         reply = await invoke(self._transport, "ListBacklogs", request, pb.BacklogsReply)
         return read(BacklogList, reply)

@@ -240,6 +240,35 @@ class SkippedTag:
 
 
 @dataclass(frozen=True, slots=True)
+class Lag:
+    """How far a subscription, queue or Kafka group is behind, and whether it catches up.
+
+    The rates are those of the last minute, or since `measured_since_ms` if that is later.
+
+    Attributes:
+        backlog_messages: The messages that are not acknowledged yet.
+        oldest_backlog_ms: The time when the oldest of them was stored, in milliseconds since the
+            epoch. 0 if there is no backlog or the time is unknown.
+        published_per_second: The rate at which messages enter the backlog.
+        acknowledged_per_second: The rate at which they are acknowledged or committed. It includes
+            the messages that a filter skips, and those that become dead letters.
+        failed_per_second: The rate at which deliveries are rejected or time out. 0 for a group.
+        drain_seconds: The time until the backlog is gone at these rates. None if it does not
+            shrink.
+        measured_since_ms: When the topic was loaded, or a consumer arrived after a minute without
+            deliveries. 0 if the topic is not loaded.
+    """
+
+    backlog_messages: int = 0
+    oldest_backlog_ms: int = 0
+    published_per_second: float = 0.0
+    acknowledged_per_second: float = 0.0
+    failed_per_second: float = 0.0
+    drain_seconds: float | None = None
+    measured_since_ms: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class SubscriptionStats:
     """The statistics of a subscription.
 
@@ -292,6 +321,8 @@ class SubscriptionStats:
         last_acknowledged_ms: The time of a consumer's last acknowledgement, in milliseconds since
             the epoch. 0 if there was none since the broker loaded the topic.
         last_delivered_ms: The same for the last delivery to a consumer.
+        lag: The rates at which the backlog grows and shrinks. In a broadcast subscription, they
+            are those of the slowest member. None from a broker of release 0.5 or older.
     """
 
     name: str
@@ -327,6 +358,7 @@ class SubscriptionStats:
     backlog_bytes: int = 0
     last_acknowledged_ms: int = 0
     last_delivered_ms: int = 0
+    lag: Lag | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -513,7 +545,7 @@ class GroupStats:
     """A Kafka consumer group that subscribes to the topic, or has committed offsets in it.
 
     Its backlog is that of its commits of about a second ago. Within `TopicStats.partitions`, a
-    group has only its name and its backlog.
+    group has only its name, its backlog and its lag.
 
     Attributes:
         name: The group's name.
@@ -524,6 +556,8 @@ class GroupStats:
         members: Its members that subscribe to the topic.
         committed_ms: When it last committed in the topic, or 0 if that is unknown.
         rebalances: If it keeps rebalancing, the departures of members that show it, newest first.
+        lag: The rates at which the backlog grows and shrinks. None if it has no offsets, and from
+            a broker of release 0.5 or older.
     """
 
     name: str
@@ -532,6 +566,7 @@ class GroupStats:
     members: tuple[GroupMemberStats, ...] = ()
     committed_ms: int = 0
     rebalances: tuple[Rebalance, ...] = ()
+    lag: Lag | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -4674,6 +4674,50 @@ class ConsumerStats(_message.Message):
 Global___ConsumerStats: _TypeAlias = ConsumerStats  # noqa: Y015
 
 @_typing.final
+class Lag(_message.Message):
+    """How far a subscription, queue or Kafka group is behind. The rates are those of the last minute."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    BACKLOG_MESSAGES_FIELD_NUMBER: _builtins.int
+    OLDEST_BACKLOG_MS_FIELD_NUMBER: _builtins.int
+    PUBLISHED_PER_SECOND_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_PER_SECOND_FIELD_NUMBER: _builtins.int
+    FAILED_PER_SECOND_FIELD_NUMBER: _builtins.int
+    DRAIN_SECONDS_FIELD_NUMBER: _builtins.int
+    MEASURED_SINCE_MS_FIELD_NUMBER: _builtins.int
+    backlog_messages: _builtins.int
+    oldest_backlog_ms: _builtins.int
+    """0 if unknown."""
+    published_per_second: _builtins.float
+    acknowledged_per_second: _builtins.float
+    failed_per_second: _builtins.float
+    drain_seconds: _builtins.float
+    """Until the backlog is gone. Unset if it does not shrink."""
+    measured_since_ms: _builtins.int
+    """The rates leave out the time before. 0 in an unloaded topic."""
+    def __init__(
+        self,
+        *,
+        backlog_messages: _builtins.int = ...,
+        oldest_backlog_ms: _builtins.int = ...,
+        published_per_second: _builtins.float = ...,
+        acknowledged_per_second: _builtins.float = ...,
+        failed_per_second: _builtins.float = ...,
+        drain_seconds: _builtins.float | None = ...,
+        measured_since_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds", "drain_seconds", b"drain_seconds"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds", "acknowledged_per_second", b"acknowledged_per_second", "backlog_messages", b"backlog_messages", "drain_seconds", b"drain_seconds", "failed_per_second", b"failed_per_second", "measured_since_ms", b"measured_since_ms", "oldest_backlog_ms", b"oldest_backlog_ms", "published_per_second", b"published_per_second"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__drain_seconds: _TypeAlias = _typing.Literal["drain_seconds"]  # noqa: Y015
+    _WhichOneofArgType__drain_seconds: _TypeAlias = _typing.Literal["_drain_seconds", b"_drain_seconds"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__drain_seconds) -> _WhichOneofReturnType__drain_seconds | None: ...
+
+Global___Lag: _TypeAlias = Lag  # noqa: Y015
+
+@_typing.final
 class SubscriptionStats(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4710,6 +4754,7 @@ class SubscriptionStats(_message.Message):
     BACKLOG_BYTES_FIELD_NUMBER: _builtins.int
     LAST_ACKNOWLEDGED_MS_FIELD_NUMBER: _builtins.int
     LAST_DELIVERED_MS_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     type: _broker_pb2.SubscriptionType.ValueType
     durable: _builtins.bool
@@ -4773,6 +4818,8 @@ class SubscriptionStats(_message.Message):
 
     @_builtins.property
     def skipped_tags(self) -> _containers.RepeatedCompositeFieldContainer[Global___SkippedTag]: ...
+    @_builtins.property
+    def lag(self) -> Global___Lag: ...
     def __init__(
         self,
         *,
@@ -4809,10 +4856,11 @@ class SubscriptionStats(_message.Message):
         backlog_bytes: _builtins.int = ...,
         last_acknowledged_ms: _builtins.int = ...,
         last_delivered_ms: _builtins.int = ...,
+        lag: Global___Lag | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag", "outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "last_acknowledged_ms", b"last_acknowledged_ms", "last_delivered_ms", b"last_delivered_ms", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "scheduled_messages", b"scheduled_messages", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aborted_messages", b"aborted_messages", "backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "blocked", b"blocked", "consumers", b"consumers", "created_ms", b"created_ms", "dead_letter_topic", b"dead_letter_topic", "dead_lettered_messages", b"dead_lettered_messages", "dead_lettering_messages", b"dead_lettering_messages", "delayed_messages", b"delayed_messages", "draining_keys", b"draining_keys", "dropped_messages", b"dropped_messages", "durable", b"durable", "expired_messages", b"expired_messages", "filter", b"filter", "filtered_messages", b"filtered_messages", "held_keys", b"held_keys", "hold_failed_keys", b"hold_failed_keys", "lag", b"lag", "last_acknowledged_ms", b"last_acknowledged_ms", "last_delivered_ms", b"last_delivered_ms", "max_deliveries", b"max_deliveries", "members", b"members", "name", b"name", "oldest_backlog_ms", b"oldest_backlog_ms", "outgoing", b"outgoing", "redelivering_messages", b"redelivering_messages", "replicated", b"replicated", "scheduled_messages", b"scheduled_messages", "set_aside_messages", b"set_aside_messages", "skipped_tags", b"skipped_tags", "tags", b"tags", "type", b"type", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5360,6 +5408,7 @@ class GroupStats(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     COMMITTED_MS_FIELD_NUMBER: _builtins.int
     REBALANCES_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     backlog_messages: _builtins.int
     """The messages after the committed offsets."""
@@ -5372,6 +5421,8 @@ class GroupStats(_message.Message):
     def rebalances(self) -> _containers.RepeatedCompositeFieldContainer[Global___Rebalance]:
         """Only if it keeps rebalancing."""
 
+    @_builtins.property
+    def lag(self) -> Global___Lag: ...
     def __init__(
         self,
         *,
@@ -5381,10 +5432,11 @@ class GroupStats(_message.Message):
         members: _abc.Iterable[Global___GroupMemberStats] | None = ...,
         committed_ms: _builtins.int = ...,
         rebalances: _abc.Iterable[Global___Rebalance] | None = ...,
+        lag: Global___Lag | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "committed_ms", b"committed_ms", "members", b"members", "name", b"name", "rebalances", b"rebalances", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "committed_ms", b"committed_ms", "lag", b"lag", "members", b"members", "name", b"name", "rebalances", b"rebalances", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5879,10 +5931,13 @@ class ListBacklogsRequest(_message.Message):
     NAMESPACE_FIELD_NUMBER: _builtins.int
     PAGE_FIELD_NUMBER: _builtins.int
     FORWARDED_FIELD_NUMBER: _builtins.int
+    INCLUDE_ALL_FIELD_NUMBER: _builtins.int
     tenant: _builtins.str
     namespace: _builtins.str
     forwarded: _builtins.bool
     """The reply then has this broker's rows, one for each partition."""
+    include_all: _builtins.bool
+    """Also Kafka's groups, and the subscriptions without a backlog."""
     @_builtins.property
     def page(self) -> Global___PageRequest: ...
     def __init__(
@@ -5892,10 +5947,11 @@ class ListBacklogsRequest(_message.Message):
         namespace: _builtins.str = ...,
         page: Global___PageRequest | None = ...,
         forwarded: _builtins.bool = ...,
+        include_all: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["page", b"page"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "namespace", b"namespace", "page", b"page", "tenant", b"tenant"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "include_all", b"include_all", "namespace", b"namespace", "page", b"page", "tenant", b"tenant"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5912,6 +5968,9 @@ class SubscriptionBacklog(_message.Message):
     UNACKNOWLEDGED_MESSAGES_FIELD_NUMBER: _builtins.int
     CONSUMERS_FIELD_NUMBER: _builtins.int
     LOADED_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    QUEUE_FIELD_NUMBER: _builtins.int
+    LAG_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     member: _builtins.str
@@ -5920,6 +5979,12 @@ class SubscriptionBacklog(_message.Message):
     unacknowledged_messages: _builtins.int
     consumers: _builtins.int
     loaded: _builtins.bool
+    kind: _builtins.str
+    """"subscription" or "group"."""
+    queue: _builtins.str
+    """The name of the queue that the subscription is, if any."""
+    @_builtins.property
+    def lag(self) -> Global___Lag: ...
     def __init__(
         self,
         *,
@@ -5930,10 +5995,13 @@ class SubscriptionBacklog(_message.Message):
         unacknowledged_messages: _builtins.int = ...,
         consumers: _builtins.int = ...,
         loaded: _builtins.bool = ...,
+        kind: _builtins.str = ...,
+        queue: _builtins.str = ...,
+        lag: Global___Lag | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["lag", b"lag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "loaded", b"loaded", "member", b"member", "subscription", b"subscription", "topic", b"topic", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "consumers", b"consumers", "kind", b"kind", "lag", b"lag", "loaded", b"loaded", "member", b"member", "queue", b"queue", "subscription", b"subscription", "topic", b"topic", "unacknowledged_messages", b"unacknowledged_messages"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -7962,12 +8030,19 @@ class BrokerSample(_message.Message):
     STORAGE_BYTES_FIELD_NUMBER: _builtins.int
     TOPICS_FIELD_NUMBER: _builtins.int
     PUBLISH_LATENCIES_FIELD_NUMBER: _builtins.int
+    REGISTERED_BROKERS_FIELD_NUMBER: _builtins.int
+    CPU_PERCENT_FIELD_NUMBER: _builtins.int
+    RESIDENT_BYTES_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     incoming_per_second: _builtins.float
     outgoing_per_second: _builtins.float
     backlog_messages: _builtins.int
     storage_bytes: _builtins.int
     topics: _builtins.int
+    registered_brokers: _builtins.int
+    cpu_percent: _builtins.float
+    """Of one core."""
+    resident_bytes: _builtins.int
     @_builtins.property
     def publish_latencies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     def __init__(
@@ -7980,10 +8055,13 @@ class BrokerSample(_message.Message):
         storage_bytes: _builtins.int = ...,
         topics: _builtins.int = ...,
         publish_latencies: _abc.Iterable[_builtins.int] | None = ...,
+        registered_brokers: _builtins.int = ...,
+        cpu_percent: _builtins.float = ...,
+        resident_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "incoming_per_second", b"incoming_per_second", "outgoing_per_second", b"outgoing_per_second", "publish_latencies", b"publish_latencies", "storage_bytes", b"storage_bytes", "time_ms", b"time_ms", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_messages", b"backlog_messages", "cpu_percent", b"cpu_percent", "incoming_per_second", b"incoming_per_second", "outgoing_per_second", b"outgoing_per_second", "publish_latencies", b"publish_latencies", "registered_brokers", b"registered_brokers", "resident_bytes", b"resident_bytes", "storage_bytes", b"storage_bytes", "time_ms", b"time_ms", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -11778,6 +11856,7 @@ class TopicHistoryReply(_message.Message):
         IS_LOADED_FIELD_NUMBER: _builtins.int
         SUBSCRIBED_MS_FIELD_NUMBER: _builtins.int
         POINTS_FIELD_NUMBER: _builtins.int
+        OUTCOMES_FIELD_NUMBER: _builtins.int
         topic: _builtins.str
         created_ms: _builtins.int
         epoch: _builtins.int
@@ -11790,6 +11869,10 @@ class TopicHistoryReply(_message.Message):
             the backlog, and a topic's bytes or a subscription's unacknowledged messages.
             """
 
+        @_builtins.property
+        def outcomes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+            """Two more for each point: the totals of acknowledged and of failed messages."""
+
         def __init__(
             self,
             *,
@@ -11800,10 +11883,11 @@ class TopicHistoryReply(_message.Message):
             is_loaded: _builtins.bool = ...,
             subscribed_ms: _builtins.int = ...,
             points: _abc.Iterable[_builtins.int] | None = ...,
+            outcomes: _abc.Iterable[_builtins.int] | None = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "epoch", b"epoch", "is_loaded", b"is_loaded", "points", b"points", "start_ms", b"start_ms", "subscribed_ms", b"subscribed_ms", "topic", b"topic"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["created_ms", b"created_ms", "epoch", b"epoch", "is_loaded", b"is_loaded", "outcomes", b"outcomes", "points", b"points", "start_ms", b"start_ms", "subscribed_ms", b"subscribed_ms", "topic", b"topic"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

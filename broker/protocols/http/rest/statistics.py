@@ -9,7 +9,7 @@ from pydantic import Field
 
 from broker.protocols.http.rest.models import Model, PartitionedTopic, Position
 from magnetar.admin.connection_values import ClientInfo
-from magnetar.admin.topic_values import SubscriptionStats, TopicStats, Traffic
+from magnetar.admin.topic_values import Lag, SubscriptionStats, TopicStats, Traffic
 from magnetar.enums import ConsumerType
 from metadata.ledgers import LedgerMetadata
 
@@ -67,6 +67,8 @@ class Subscription(Model):
     last_consumed_timestamp: int
     unacked_messages: int
     msg_delayed: int
+    message_ack_rate: float
+    msg_rate_redeliver: float
     msg_rate_out: float
     msg_throughput_out: float
     msg_out_counter: int
@@ -157,7 +159,10 @@ class PartitionedInternal(Model):
 def _subscription(found: SubscriptionStats, details: Details) -> Subscription:
     active = next((one.name for one in found.consumers if one.active), None)
     earliest_ms = (found.oldest_backlog_ms or -1) if details.get_earliest_time_in_backlog else 0
+    lag = found.lag or Lag()
     return Subscription(
+        message_ack_rate=lag.acknowledged_per_second,
+        msg_rate_redeliver=lag.failed_per_second,
         type=TYPES.get(found.type, found.type.name),
         msg_backlog=found.backlog_messages + found.scheduled_messages,
         msg_backlog_no_delayed=max(found.backlog_messages - found.delayed_messages, 0),

@@ -223,8 +223,16 @@ def _entry_text(message_id: MessageId | None) -> str | None:
     return None if message_id is None else f"{message_id.ledger_id}:{message_id.entry_id}"
 
 
-@ROUTES.add("GET", "/admin/v2/backlogs", "cluster.diagnose", query=ScopedQuery)
+class BacklogsQuery(ScopedQuery):
+    """`includeAll` adds Kafka's groups, and the subscriptions without a backlog."""
+
+    include_all: bool = False
+
+
+@ROUTES.add("GET", "/admin/v2/backlogs", "cluster.diagnose", query=BacklogsQuery)
 async def _backlogs(call: Call) -> BacklogList:
     """List the subscriptions that have a backlog, largest first, without loading topics."""
     query = call.query
-    return await call.administration.backlogs.list(query.tenant, query.namespace, query.request())
+    return await call.administration.backlogs.list(
+        query.tenant, query.namespace, query.request(), include_all=query.include_all
+    )

@@ -143,7 +143,11 @@ class TopicCalls:
 
     async def ListBacklogs(self, request: pb.ListBacklogsRequest, reply: pb.BacklogsReply) -> None:
         found = await self._backlogs.list(
-            request.tenant, request.namespace, page_of(request.page), only_here=request.forwarded
+            request.tenant,
+            request.namespace,
+            page_of(request.page),
+            include_all=request.include_all,
+            only_here=request.forwarded,
         )
         fill(reply, found)
 

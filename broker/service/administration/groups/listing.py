@@ -220,6 +220,7 @@ def _with_groups(
             found.members,
             found.committed_ms,
             found.rebalances,
+            one.lag,
         )
     if (index := TopicName.parse(stats.topic).partition) >= 0:
         groups = {

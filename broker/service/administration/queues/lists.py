@@ -150,15 +150,19 @@ class QueueLists:
 
     async def as_queues(self, found: list[Finding], silent: Silent) -> list[Finding]:
         """Return the findings, with those of the subscriptions of queues said as queues."""
-        topics = {TopicName.parse(one.topic) for one in found if queue_rules.may_be_of_queue(one)}
+        topics = {one.topic for one in found if queue_rules.may_be_of_queue(one)}
+        return [*queue_rules.as_queues(found, await self.of_topics(topics, silent))]
+
+    async def of_topics(self, names: set[str], silent: Silent) -> dict[str, tuple[str, Queue]]:
+        """Return the namespace and the queue of those of these topics that are queues."""
+        topics = {*map(TopicName.parse, names)}
         namespaces = {topic: f"{topic.tenant}/{topic.namespace}" for topic in topics}
         topologies, _ = await self._topologies.read({*namespaces.values()}, _unreachable(silent))
-        queues = {
+        return {
             topic.full: (namespace, queue)
             for topic, namespace in namespaces.items()
             if namespace in topologies and (queue := _queue_of(topologies[namespace], topic))
         }
-        return [*queue_rules.as_queues(found, queues)]
 
 
 def sum_of_unroutable(

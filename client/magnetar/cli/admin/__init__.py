@@ -21,7 +21,7 @@ Each command parses its arguments, calls `client.admin` and prints the result.
 - `exchanges`, `queues`: exchanges, bindings and queues.
 - `schema_files`: reads the files that `schemas` uploads.
 - `transactions`: the open transactions of all protocols.
-- `topic_report`: prints statistics as text.
+- `topic_report`: prints statistics as text. `lag_columns` formats a lag.
 - `events`: the history of this cluster.
 - `cluster`: the brokers and bookies of this cluster.
 - `clusters`: peer clusters and failover. `failover_steps` repeats the steps of one.

@@ -24,6 +24,7 @@ from magnetar.cli.admin.discards import (
     count,
     report_deletion,
 )
+from magnetar.cli.admin.lag_columns import lag_columns
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.seeking import Seek
@@ -142,6 +143,9 @@ def list_subscriptions(
 def backlogs(
     tenant: Annotated[str, typer.Option(help="Only those of this tenant.")] = "",
     namespace: NamespaceOption = "",
+    include_all: Annotated[
+        bool, typer.Option("--all", help="Also Kafka's groups, and those without a backlog.")
+    ] = False,
     search: Search = "",
     sort: Sort = "-backlog",
     offset: Offset = 0,
@@ -151,13 +155,17 @@ def backlogs(
 ) -> None:
     """List the backlogs of all topics, largest first.
 
-    No topic is loaded for this. Sort by topic, subscription, backlog or consumers.
+    Each has its age, the rates of the last minute, and the time until it is gone at these rates.
+    No topic is loaded for this. Sort by topic, subscription, backlog, consumers, age, published,
+    acknowledged, failed or drain.
     """
     from magnetar.admin.pages import PageRequest
 
     page = PageRequest(search=search, sort=sort, offset=offset, limit=limit)
     with administration(url) as admin:
-        found = admin.subscriptions.backlogs(tenant=tenant, namespace=namespace, page=page)
+        found = admin.subscriptions.backlogs(
+            tenant=tenant, namespace=namespace, page=page, include_all=include_all
+        )
     if output.structured:
         dump(output, found)
         return
@@ -169,6 +177,8 @@ def backlogs(
             "unacknowledged": row.unacknowledged_messages,
             "consumers": row.consumers,
             "member": row.member,
+            **lag_columns(row.lag),
+            **({"kind": "queue" if row.queue else row.kind} if include_all else {}),
         }
         for row in found.subscriptions
     ]

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from magnetar.cli.admin.clients import client_columns, print_publishers, producers_by_client
+from magnetar.cli.admin.lag_columns import lag_columns
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
@@ -182,6 +183,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "unacknowledged": stats.unacknowledged_messages,
             "to be redelivered": stats.redelivering_messages,
             "out": _traffic(stats.outgoing),
+            **lag_columns(stats.lag),
             "delayed": stats.delayed_messages or "",
             "set aside": stats.set_aside_messages or "",
             "held keys": stats.held_keys or "",
@@ -350,9 +352,9 @@ def _holder(held: Holder) -> str:
 def _backlog_row(row: BacklogRow) -> dict[str, object]:
     known = {"name": row.name, "type": row.type, "consumers": row.consumers}
     if row.subscription is not None:
-        return _subscription(row.subscription) | known
+        return _subscription(row.subscription) | known | lag_columns(row.lag)
     unknown = dict.fromkeys(("unacknowledged", "out", "blocked"), "")
-    return {**known, "backlog": row.backlog_messages, **unknown}
+    return {**known, "backlog": row.backlog_messages, **unknown, **lag_columns(row.lag)}
 
 
 def _subscription(one: SubscriptionStats) -> dict[str, object]:

@@ -1,0 +1,119 @@
+"""The lag of each subscription and Kafka group in one topic or partition, without I/O."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from collections.abc import Iterable, Iterator
+from operator import itemgetter
+from typing import Final, NamedTuple
+
+from broker.cluster.ownership.topic_registry import TopicRegistry
+from broker.features.groups.feature import GROUP, Groups
+from broker.topic.lag_meter import LagMeter, LagTotals, unloaded_lag
+from broker.topic.retention.holds import SUBSCRIPTION, Hold
+from broker.topic.topic import Topic
+from magnetar.admin.topic_values import Lag
+from magnetar.runtime.clock import Clock
+from metadata.unloaded_state import UnloadedState
+from serverlib.in_turns import in_turns
+
+AGES_INTERVAL_S: Final = 15.0
+MAX_AGED_TOPICS: Final = 1_000
+"""The number of topics, those with the largest backlogs, whose ages a broker keeps up to date."""
+MAX_AGED_AT_ONCE: Final = 100
+"""The number of topics whose ages a list reads before it responds."""
+
+
+class Consuming(NamedTuple):
+    """A subscription, a member of a broadcast subscription, or a group."""
+
+    kind: str
+    """The `HoldKind.code`."""
+    name: str
+    backlog_messages: int
+    oldest_ms: int
+    unacknowledged_messages: int = 0
+    consumers: int = 0
+    is_durable: bool = True
+    totals: LagTotals | None = None
+    meter: LagMeter | None = None
+    """Both are None in an unloaded topic."""
+
+    def lag(self) -> Lag:
+        if self.meter is None or self.totals is None:
+            return unloaded_lag(self.backlog_messages, self.oldest_ms)
+        return self.meter.read(self.totals, self.backlog_messages, self.oldest_ms)
+
+
+def of_loaded(topic: Topic) -> Iterator[Consuming]:
+    for one in topic.state.subscriptions.values():
+        messages = one.backlog_messages
+        yield Consuming(
+            kind=SUBSCRIPTION.code,
+            name=one.name,
+            backlog_messages=messages,
+            oldest_ms=messages and topic.backlogs.estimated_ms(Hold(SUBSCRIPTION, one.name, 0)),
+            unacknowledged_messages=one.messages_in_flight,
+            consumers=len(one.consumers),
+            is_durable=one.durable,
+            totals=one.lag_totals,
+            meter=one.lag_meter,
+        )
+    yield from groups_of(topic)
+
+
+def groups_of(topic: Topic) -> Iterator[Consuming]:
+    if (groups := topic.features.get(Groups)) is not None:
+        for hold in topic.holds.of_kind(GROUP):
+            messages = topic.holds.backlog_messages(hold)
+            yield Consuming(
+                kind=GROUP.code,
+                name=hold.name,
+                backlog_messages=messages,
+                oldest_ms=messages and topic.backlogs.estimated_ms(hold),
+                totals=groups.commits.totals(hold.name),
+                meter=groups.commits.meter(hold.name),
+            )
+
+
+def of_unloaded(state: UnloadedState) -> Iterator[Consuming]:
+    """Yield those that had a backlog at the unload."""
+    for name, messages, oldest_ms in state.backlogs:
+        yield Consuming(SUBSCRIPTION.code, name, messages, oldest_ms)
+    for hold in state.holds:
+        if hold.kind == GROUP.code:
+            yield Consuming(hold.kind, hold.name, hold.backlog_messages, hold.oldest_backlog_ms)
+
+
+async def read_ages(topics: Iterable[Topic]) -> None:
+    """Read the oldest messages of the largest backlogs, all within one short timeout."""
+    largest = await _largest(topics, MAX_AGED_AT_ONCE)
+    await asyncio.gather(*(topic.backlogs.read_ages() for topic in largest))
+
+
+async def keep_ages(registry: TopicRegistry, clock: Clock) -> None:
+    """Read the ages of backlogs until cancelled, because a scrape of the metrics cannot."""
+    while True:
+        await clock.sleep(AGES_INTERVAL_S)
+        await _read_ages_in_turn(registry)
+
+
+async def _read_ages_in_turn(registry: TopicRegistry) -> None:
+    names = [topic.name for topic in await _largest(registry.all(), MAX_AGED_TOPICS)]
+    async for name in in_turns(names, 10):
+        if (topic := registry.get(name)) is not None and not topic.closing:
+            await topic.backlogs.read_ages()
+
+
+async def _largest(topics: Iterable[Topic], count: int) -> list[Topic]:
+    """Return the topics with the largest backlogs. Those without any forget their ages."""
+    behind = []
+    async for topic in in_turns(topics):
+        if topic.closing:
+            continue
+        if messages := sum(one.messages for one in topic.holds.backlogs()):
+            behind.append((messages, topic))
+        else:
+            topic.backlogs.forget_ages((SUBSCRIPTION.code, GROUP.code))
+    return [topic for _, topic in heapq.nlargest(count, behind, itemgetter(0))]
