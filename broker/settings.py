@@ -518,14 +518,14 @@ class MetricLimits:
         0,
         10_000,
         "Maximum number of topics with their own metrics, in the order of loading. The others are"
-        " summed by namespace. 0 turns off metrics by topic and subscription.",
+        " summed by namespace. 0 turns off metrics by topic and subscription, except for the lag.",
     )
     subscriptions: int = setting(
         1_000,
         0,
         100_000,
-        "Maximum number of subscriptions with their own metrics, largest backlog first. Only"
-        " topics with their own metrics count.",
+        "Maximum number of subscriptions with their own metrics, largest backlog first. All topics"
+        " count for `magnetar_lag_*`, and for the other metrics only topics that have their own.",
     )
 
 

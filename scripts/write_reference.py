@@ -215,6 +215,7 @@ def metrics() -> str:
     """Return the page on the metrics of each process."""
     from bookie.bookkeeper_metrics import BOOKKEEPER_METRICS
     from bookie.metrics import BOOKIE_METRICS
+    from broker.protocols.http.lag_metrics import LAG_METRICS
     from broker.protocols.http.metrics import BROKER_METRICS
     from broker.protocols.http.pulsar_metrics import PULSAR_METRICS
     from broker.protocols.http.topic_metrics import TOPIC_METRICS
@@ -236,6 +237,7 @@ def metrics() -> str:
         ("Every server", LOOP_METRICS),
         ("Brokers", BROKER_METRICS),
         ("Topics, reported by their brokers", TOPIC_METRICS),
+        ("Subscriptions, queues and groups", LAG_METRICS),
         ("Bookies", BOOKIE_METRICS),
         ("`magnetar metadata`", METADATA_METRICS),
         ("Brokers, for Pulsar's dashboards", PULSAR_METRICS),

@@ -143,6 +143,14 @@ groups:
           summary: "Failed messages on {{ $labels.instance }} cannot reach their dead-letter topic"
           page: docs/operating/troubleshooting.md#dead-letters-do-not-arrive
 
+      - alert: MagnetarDeadLettersWaiting
+        expr: sum by (namespace) (magnetar_topic_dead_letter_messages) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} dead letters in {{ $labels.namespace }} wait for a redrive"
+          page: docs/operating/troubleshooting.md#dead-letters-wait
+
       - alert: MagnetarOffloadingFails
         expr: magnetar_broker_offload_failing_topics > 0
         for: 30m

@@ -14,6 +14,7 @@ from tests.programs import needs
 RULES = DEPLOY / "prometheus/alerts.yml"
 ALWAYS, GONE = "1x60", "1x40 stale"
 UNATTENDED = 'magnetar_topic_backlog_without_consumers_messages{namespace="a/b"}'
+LETTERS = 'magnetar_topic_dead_letter_messages{namespace="a/b"}'
 IDLE = 'magnetar_backlog_without_consumers_messages{namespace="a/b",kind="%s"}'
 DEVICES = 'magnetar_backlog_messages{namespace="a/b",kind="mqtt_session"}'
 DISCARDED = 'magnetar_replication_discarded_messages_total{namespace="a/b",peer="west"}'
@@ -61,6 +62,8 @@ SITUATIONS = {
     "long turns": (cluster() | {TURN: "0x50 2x10"}, {"ServerStalling"}),
     "a dead consumer": (cluster() | {UNATTENDED: "5x61"}, {"BacklogWithoutConsumers"}),
     "a consumer restarts": (cluster() | {UNATTENDED: "0x50 5x10"}, set()),
+    "dead letters wait": (cluster() | {LETTERS: "0x40 2x20"}, {"DeadLettersWaiting"}),
+    "dead letters were redriven": (cluster() | {LETTERS: "2x50 0x10"}, set()),
     "a dead group": (cluster() | {IDLE % "group": "5x61"}, {"GroupStopped"}),
     "an offline device": (cluster() | {IDLE % "mqtt_session": "5x61", DEVICES: "5x61"}, set()),
     "devices far behind": (cluster() | {DEVICES: "2000000x61"}, {"MqttBacklog"}),

@@ -11,6 +11,7 @@ Modules, in reading order:
 - `statuses`: the status code of each error
 - `metrics`: the broker-wide metrics
 - `topic_metrics`: metrics by namespace, topic, subscription and peer cluster
+- `lag_metrics`: the lag of subscriptions, queues and groups
 - `dispatch_metrics`: metrics about in-flight and waiting messages
 - `offload_metrics`: metrics about offloading
 - `pulsar_metrics`: the metrics under Pulsar's names

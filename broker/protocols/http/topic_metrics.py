@@ -38,6 +38,7 @@ BY_SUBSCRIPTION_AND_PEER: Final = "{namespace,topic,subscription,peer}"
 _GROUP_BACKLOG: Final = "group_backlog_messages"
 _GROUP_MEMBERS: Final = "group_members"
 _UNATTENDED: Final = "topic_backlog_without_consumers_messages"
+_DEAD_LETTERS: Final = "topic_dead_letter_messages"
 _OF_KIND: Final = "backlog_messages"
 _UNATTENDED_OF_KIND: Final = "backlog_without_consumers_messages"
 
@@ -103,6 +104,10 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
         "Messages not acknowledged yet by subscriptions that have no consumer, without dead letters"
         " that wait for a redrive.",
         lambda one: 0 if one.consumers or one.name == REDRIVE else one.backlog_messages,
+    ),
+    _DEAD_LETTERS: _of_subscriptions(
+        "Dead letters that wait in their dead-letter topic for a redrive.",
+        lambda one: one.backlog_messages if one.name == REDRIVE else 0,
     ),
     "topic_group_backlog_messages": _Sum(
         "Unaborted messages after the committed offsets of Kafka consumer groups.",
@@ -282,7 +287,7 @@ class TopicSnapshot:
                 measured = 0
                 yield PAUSE
         self.subscriptions = {
-            (one.meters.namespace, one.topic_name, _subscription_label(one.name)): one
+            (one.meters.namespace, one.topic_name, subscription_label(one.name)): one
             for _, one in heapq.nlargest(max_subscriptions, named, itemgetter(0))
         }
         lines = {name: line for name, line in _TOPIC.items() if isinstance(line, _Line)}
@@ -323,7 +328,7 @@ class TopicSnapshot:
             if (topics_left := topics_left - 1) >= 0:
                 labels: Labels = namespace, name
                 for one in state.backlogs[: max(subscriptions_left, 0)]:
-                    own = (*labels, _subscription_label(one.subscription))
+                    own = (*labels, subscription_label(one.subscription))
                     self._add("subscription_backlog_messages", own, one.messages)
                     self._add("subscription_consumers", own, 0)
                 subscriptions_left -= len(state.backlogs)
@@ -340,6 +345,7 @@ class TopicSnapshot:
             self._add_kinds(labels, (KindBacklog(x, y, y) for x, y in of_features.items()))
             self._add("topic_backlog_messages", labels, total)
             self._add(_UNATTENDED, labels, total - letters)
+            self._add(_DEAD_LETTERS, labels, letters)
             self._add("topic_group_backlog_messages", labels, of_features.get(GROUP.code, 0))
             self._add("topic_backlog_bytes", labels, state.backlog_bytes)
             self._add("topic_stored_bytes", labels, state.storage_bytes)
@@ -389,7 +395,7 @@ def _total_backlog(state: UnloadedState) -> int:
     return state.backlog_messages + sum(state.feature_backlogs.values())
 
 
-def _subscription_label(name: str) -> str:
+def subscription_label(name: str) -> str:
     return f"{group_of(name)} ({member_of(name)})" if member_of(name) else name
 
 
