@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 
 import pytest
-from typer.main import get_command
 from typer.testing import CliRunner, Result
 
 from broker.settings import BrokerLimits
@@ -18,6 +17,7 @@ from magnetar.errors import MagnetarError
 from tests.broker.topic.replication.clusters import clusters
 from tests.features.cluster import client_of
 from tests.support.cluster import BOOKIES, ClusterOnDisk
+from tests.support.command_line import parse
 from tests.support.waiting import eventually
 
 TOPIC = "orders"
@@ -49,14 +49,6 @@ async def diagnosed(url: str, first_line: str, *arguments: str) -> Result:
 def commands_in(result: Result) -> list[list[str]]:
     lines = result.stdout.splitlines()
     return [shlex.split(one.removeprefix("  run:")) for one in lines if one.startswith("  run:")]
-
-
-def parse(words: list[str]) -> None:
-    command, context = get_command(app), None
-    while hasattr(command, "get_command"):
-        context = command.context_class(command, parent=context)
-        command, words = command.get_command(context, words[0]), words[1:]
-    command.make_context("command", words, parent=context)
 
 
 @dataclass
@@ -161,9 +153,7 @@ async def backlog_quota(site):
     await site.set(backlog_quota_bytes=50, backlog_quota_policy="producer_hold")
 
 
-@fault(
-    "warning: subscription 'billing' of orders has no consumer", fixed_by_command=True, quick=True
-)
+@fault("warning: subscription 'billing' of orders has no consumer", quick=True)
 async def dead_consumer_of_an_unloaded_topic(site):
     await site.client.admin.subscriptions.create(TOPIC, "billing")
     await site.publish()
@@ -178,8 +168,16 @@ async def unacknowledged_limit(site):
     site.wait_minutes(1)
 
 
-@fault("warning: subscription 'billing' of orders falls behind")
+@fault("warning: subscription 'billing' of orders falls behind, because its consumers are too slow")
 async def slow_consumer(site):
+    consumer = await site.consumer()
+    await site.publish(10)
+    site.wait_minutes(2)
+    await consumer.acknowledge(await consumer.receive(30_000))
+
+
+@fault("warning: subscription 'billing' of orders waits for acknowledgements: its consumers hold")
+async def stuck_consumer(site):
     await site.consumer(receiver_queue_size=1)
     await site.publish(10)
     site.wait_minutes(2)
@@ -261,7 +259,7 @@ async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_c
 
     if fixed_by_command:
         words = commands_in(result)[0][1:]
-        fixed = await run(url, *words, *["--yes"] * ("delete" in words))
+        fixed = await run(url, *words)
         assert fixed.exit_code == 0, fixed.output
 
         async def output() -> str:
@@ -321,6 +319,36 @@ async def test_a_busy_topic_does_not_hide_a_stuck_one(site, monkeypatch):
         return "not_acknowledging" in [one.code for one in await site.client.admin.diagnose()]
 
     await eventually(codes)
+
+
+@pytest.mark.extended
+async def test_the_suggested_dead_letter_policy_cures_and_keeps_the_other_entries(site):
+    url = site.cluster.service_url
+    await site.set(dead_letter_policies="audit:2")
+    consumer = await site.consumer(negative_ack_redelivery_delay_ms=1)
+    await site.publish(1)
+
+    async def reject() -> None:
+        while True:
+            consumer.negative_acknowledge(await consumer.receive())
+
+    site.unfinished.append(asyncio.create_task(reject()))
+    site.wait_minutes(2)
+    failing = "warning: subscription 'billing' of orders has failing messages"
+    [words] = commands_in(await diagnosed(url, failing, "--url", url))
+    assert words[4] == "dead_letter_policies=audit:2,billing:5"
+    assert words[-2:] == ["--url", url]
+
+    assert (await run(url, *words[1:])).exit_code == 0
+    await diagnosed(url, "warning: orders-billing-dead holds 1 dead letter")
+
+
+async def test_a_command_that_discards_is_not_offered_for_pasting(site):
+    await site.set(expiry_suspended=True)
+
+    result = await diagnosed(site.cluster.service_url, "warning: expiry is suspended", TOPIC)
+
+    assert commands_in(result)[0][1:4] == ["admin", "policies", "effective"]
 
 
 async def test_a_healthy_cluster_has_no_finding(site):

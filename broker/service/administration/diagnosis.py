@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import Final
 
 from broker.access.context import require_principal
@@ -30,6 +31,7 @@ from broker.service.doctor import (
     queue_rules,
     refusal_rules,
     server_rules,
+    subscription_rules,
     tenant_rules,
     topic_rules,
     transaction_rules,
@@ -117,6 +119,7 @@ class Diagnosis:
         for unroutable in sum_of_unroutable(report.unroutable for report in reports):
             found += queue_rules.of_unroutable(unroutable, self._broker.clock.wall_ms())
         found = worst_first(await self._queues.as_queues(_only_causes(found, of_features), silent))
+        found = await self._with_policies(found)
         return _truncated(found, omitted_topics=sum(report.omitted_topics for report in reports))
 
     def of_topics(self, topics: list[TopicStats]) -> list[Finding]:
@@ -127,13 +130,29 @@ class Diagnosis:
         """Like `of_topics` for one topic, with what its owner knows if it is a queue."""
         found = self.of_topics([stats])
         if not any(map(queue_rules.may_be_of_queue, found)):
-            return found
+            return await self._with_policies(found)
         reports, silent = await self._routing.at_every_broker(
             lambda broker, _: broker.inspection.symptoms(stats.topic)
         )
         own = (one for report in reports for one in report.findings)
         found += (one for one in own if one.subject and one.subject.kind == queue_rules.QUEUE)
-        return worst_first(await self._queues.as_queues(found, silent))
+        return await self._with_policies(worst_first(await self._queues.as_queues(found, silent)))
+
+    async def _with_policies(self, found: list[Finding]) -> list[Finding]:
+        """Complete the commands that add to a policy, so that they keep what it has."""
+        policies: dict[str, str] = {}
+        topics = {one.topic for one in found if subscription_rules.suggests_dead_letters(one)}
+        with suppress(TimeoutError, MagnetarError):
+            async with timeout_after(METADATA_TIMEOUT_S):
+                for topic in topics:
+                    resolved = await self._broker.resolver.resolve(TopicName.parse(topic).base)
+                    policies[topic] = resolved.dead_letter_policies
+        return [
+            subscription_rules.with_dead_letter_policies(one, policies.get(one.topic))
+            if subscription_rules.suggests_dead_letters(one)
+            else one
+            for one in found
+        ]
 
     def _of_servers(self, servers: Servers, silent: Silent) -> Iterator[Finding]:
         departures, now_ms = self._broker.departures.all(), self._broker.clock.wall_ms()

@@ -4,7 +4,6 @@ A rule turns statistics into findings. `broker.service.administration.diagnosis`
 statistics.
 
 - `findings`: the kinds of findings, and their order
-- `destructive`: which commands discard something, and what the console offers first instead
 - `server_rules`: brokers, bookies, ledgers and peer clusters
 - `backup_rules`: backups that fail, or that hold up deletions
 - `refusal_rules`: clients that keep being refused
@@ -14,6 +13,7 @@ statistics.
 - `partition_rules`: topics that need more partitions
 - `offload_rules`: uploads, reads and deletions that fail at the object store
 - `subscription_rules`: why consumers get no messages
+- `lag_rules`: whether consumers are slow or stuck, and their rates
 - `loss_rules`: messages that deduplication drops, or that a filter skips by mistake
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `group_rules`: why Kafka's consumer groups are behind

@@ -73,7 +73,7 @@ def of_device(device: Device, now_ms: int) -> Iterator[Finding]:
     effect = "the topic keeps them until the session has read them or expires"
     if connection is None:
         age = duration((now_ms - summary.since_ms) / 1000) if summary.since_ms else "a moment"
-        code, command = Code.NO_CONSUMERS, "end-session"
+        code, command = Code.NO_CONSUMERS, "get"
         problem = f"{who} is {backlog} behind, and has been offline for {age}"
         remedy = "connect it; or, if nobody needs these messages, end its session"
     elif is_suspect(0, since_ms, now_ms):

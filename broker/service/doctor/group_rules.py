@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from broker.features.groups.activity import Cause, may_have_exceeded_poll
 from broker.features.groups.feature import GROUP
 from broker.features.groups.views import EMPTY, SHARE
+from broker.service.doctor import lag_rules
 from broker.service.doctor.findings import (
     LAGGING_S,
     WARNING,
@@ -146,7 +147,6 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
     elif group.state == EMPTY:
         problem += ", and has no members"
         remedy = "start its consumers; or, if nobody needs these messages, delete the group"
-        command = magnetar("admin groups delete", group.name, namespace=namespace)
     elif not readers:
         problem += f", and none of its members reads {_listed(lag.partitions)}"
         remedy = (
@@ -167,13 +167,18 @@ def _of_lag(lag: _Lag, now_ms: int) -> Finding:
         problem += f" with {counted(len(group.members), 'member')}"
         has_room = any(len(one.partitions) > 1 for one in group.members)
         remedy = f"add {'members' if has_room else 'partitions and members'}, or make them faster"
+    effect = (
+        "the topic keeps them until the group has committed them"
+        if hold.keeps_messages
+        else "retention may delete them before the group has read them"
+    )
+    if group.lag is not None and (group.members or is_committing):
+        effect += f"; {lag_rules.rates(group.lag, 'committed')}"
     return Finding(
         WARNING,
         Code.GROUP_LAGS,
         problem,
-        "the topic keeps them until the group has committed them"
-        if hold.keeps_messages
-        else "retention may delete them before the group has read them",
+        effect,
         remedy,
         command,
         subject=Subject(KIND, namespace, group.name),

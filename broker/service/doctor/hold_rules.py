@@ -94,7 +94,7 @@ def _of_mqtt_session(topic: str, hold: HoldStats) -> Finding:
         found,
         remedy="check that its client is connected and acknowledges; or, if nobody needs these"
         " messages, end its session",
-        command=magnetar("admin devices end-session", hold.name, topic=name),
+        command=magnetar("admin devices get", hold.name, topic=name),
         subject=Subject("device", "/".join(topic.split("/")[2:4]), hold.name),
     )
 

@@ -227,7 +227,10 @@ def as_queues(found: list[Finding], queues: Mapping[str, tuple[str, Queue]]) -> 
     for one in found:
         if not may_be_of_queue(one) or one.topic not in queues:
             yield one
-        elif one.topic not in explained or one.code not in _BACKLOG_EFFECTS:
+        elif one.topic not in explained or one.code not in (
+            *_BACKLOG_EFFECTS,
+            Code.MESSAGES_FAILING,
+        ):
             yield _as_queue(one, *queues[one.topic])
 
 
@@ -238,7 +241,10 @@ def _as_queue(found: Finding, namespace: str, queue: Queue) -> Finding:
     ).replace(f"because {subscription}", "because its queue")
     if found.code == Code.NO_CONSUMERS:
         remedy = "start its consumer; or, if nobody needs these messages, purge the queue"
-        found = replace(found, remedy=remedy, command=_command("purge", namespace, queue))
+        found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
+    elif found.code == Code.MESSAGES_FAILING:
+        remedy = "fix the consumer, or let it reject the message without requeueing it"
+        found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
     elif found.code in _BACKLOG_EFFECTS:
         found = replace(found, command=_command("get", namespace, queue))
     subject = found.subject or Subject(QUEUE, namespace, queue.name)

@@ -184,14 +184,19 @@ def _of_state(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
     name = short_name(stats.topic)
     show = magnetar("admin topics stats", name)
     if stats.dropped_messages and stats.topic.startswith("persistent:"):
+        quotas = (part.quota for part in stats.partitions or (stats,))
+        evicts = any(quota is None or quota.policy == "evict_oldest" for quota in quotas)
+        hold = magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name)
         yield Finding(
             WARNING,
             Code.MESSAGES_DROPPED,
             f"the backlog quota of {name} has dropped"
             f" {counted(stats.dropped_messages, 'unconsumed message')}",
             "consumers do not get them",
-            "raise the quota, or make producers wait instead",
-            magnetar("admin policies set", "backlog_quota_policy=producer_hold", topic=name),
+            "raise the quota, or make producers wait instead"
+            if evicts
+            else "publish them again if they are needed; the quota now drops no more",
+            hold if evicts else show,
         )
     if stats.compaction is not None and stats.compaction.last_error:
         yield Finding(
@@ -317,6 +322,7 @@ def without_figures(first: str, count: int) -> Finding:
 
 
 def damaged(topic: str, reason: str) -> Finding:
+    base = short_name(TopicName.parse(topic).base.full)
     return Finding(
         severity=CRITICAL,
         code=Code.TOPIC_UNAVAILABLE,
@@ -324,10 +330,7 @@ def damaged(topic: str, reason: str) -> Finding:
         effect="its producers and consumers wait",
         remedy="a ledger that it needs is lost; if no bookie can bring it back, run"
         " `magnetar backup`, and restore the topic's intact messages under another name",
-        command=magnetar(
-            "backup restore-topic --skip-damaged --as NEW_NAME",
-            short_name(TopicName.parse(topic).base.full),
-        ),
+        command=magnetar("backup restore-topic --skip-damaged", base, **{"as": f"{base}-restored"}),
         topic=topic,
     )
 

@@ -33,6 +33,7 @@ Modules:
 - `values`, `topic_values`, `schedule_values`, `inspection_values`, `exchange_values`: the result
   types, which brokers use too.
 - `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.
+- `destructive`: which commands of findings discard something, and what is offered instead.
 - `pages`: selects a page of a list.
 - `sync`: the blocking version of the API.
 - `methods`: how each gRPC method is authorized, retried and audited.

@@ -1,9 +1,10 @@
-"""The console highlights no destructive command first, for any rule of doctor."""
+"""No rule of doctor highlights a destructive command, and all their commands are valid."""
 
 from __future__ import annotations
 
 import ast
 import re
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,17 +14,19 @@ from typer.main import get_command
 from broker.protocols.http.console.rendering import _sentence, shared_templates
 from broker.service import doctor
 from broker.service.doctor.backup_rules import expiry_suspended
-from broker.service.doctor.destructive import inspection_first
 from broker.service.doctor.findings import WARNING, Code, magnetar
+from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Finding
 from magnetar.cli.app import app
+from tests.support.command_line import parse
 
 HARMLESS = re.compile(
     r"magnetar ((admin \w+|dlq|backup) (list|get|stats|status|peek|effective|why-space|bindings"
     r"|roles|refused|unclaimed|create|grant|set-patterns|set-password|set-limits|drain|resume"
     r"|unload|redrive|restore-topic)|doctor|read|fsck|events|backup(?= NAME)) "
 )
-"""The commands that discard nothing. Any other needs a row in `doctor.destructive`."""
+"""The commands that discard nothing. Any other needs a row in `admin.destructive`."""
+RULES = [*Path(doctor.__file__).parent.glob("*_rules.py")]
 ONLY_IN_REMEDIES = {"admin ledgers take-over"}
 
 
@@ -50,9 +53,8 @@ def commands_in(path: Path) -> Iterator[str]:
 
 
 def test_every_command_of_every_rule_is_harmless_or_comes_second() -> None:
-    rules = Path(doctor.__file__).parent.glob("*_rules.py")
-    commands = {command for path in rules for command in commands_in(path)}
-    assert {"admin queues purge", "admin devices end-session", "cluster decommission"} <= commands
+    commands = {command for path in RULES for command in commands_in(path)}
+    assert {"admin devices disconnect", "cluster decommission"} <= commands
     for command in commands - ONLY_IN_REMEDIES:
         line = magnetar(command, "NAME=1")
         finding = first(line)
@@ -60,9 +62,62 @@ def test_every_command_of_every_rule_is_harmless_or_comes_second() -> None:
         assert line == finding.command or f"`{line}`" in finding.remedy
 
 
+def test_no_rule_names_a_command_that_deletes_a_backlog() -> None:
+    commands = {command for path in RULES for command in commands_in(path)}
+
+    assert not [one for one in commands if re.search("delete|purge|end-session|clear|skip$", one)]
+
+
+def lines_in(path: Path) -> Iterator[str]:
+    """Yield each command line whose words a rule spells out, with samples for its values."""
+    for node in ast.walk(ast.parse(path.read_text())):
+        match node:
+            case ast.Call(ast.Name("magnetar"), [ast.Constant(command), *arguments], keywords):
+                options = {
+                    one.arg: one.value.value if isinstance(one.value, ast.Constant) else "a/b"
+                    for one in keywords
+                    if one.arg
+                }
+                options |= {"as": "copy"} if "restore-topic" in command else {}
+                count = len(arguments) + 2 * ("set-patterns" in command)  # a starred triple
+                yield magnetar(command, *["a=1"] * count, **options)
+            case ast.Constant(str(text)) if "\n" not in text:
+                yield from re.findall(r"`(magnetar [^`]+)`", text)
+
+
+def lines_of_variable_commands() -> Iterator[str]:
+    """Yield the commands whose verb is a variable."""
+    for verb in ("stats", "peek"):
+        yield magnetar(f"admin subscriptions {verb}", "orders", "-billing")
+    for verb in ("get", "disconnect"):
+        yield magnetar(f"admin devices {verb}", "lamp", topic="mqtt")
+    yield magnetar("admin queues get", "jobs", namespace="a/b")
+    yield from (magnetar(command) for command in ("fsck", "backup status"))
+    for scope in ({}, {"topic": "orders"}, {"namespace": "a/b"}):
+        yield expiry_suspended(**scope).command
+
+
+@pytest.mark.extended
+def test_the_command_line_accepts_every_command_of_every_rule(monkeypatch) -> None:
+    monkeypatch.setenv("MAGNETAR_METADATA", "zk://localhost:2181")
+    lines = {line for path in RULES for line in lines_in(path)} | {*lines_of_variable_commands()}
+    assert len(lines) > 40
+    refused = {}
+    for line in lines | {first(line).command for line in lines}:
+        try:
+            parse(shlex.split(line)[1:])
+        except Exception as error:
+            refused[line] = repr(error)
+    assert not refused
+
+
 @pytest.mark.parametrize(
     ("change", "verb"),
-    [("retention_minutes=60", "effective"), ("publish_rate_bytes=-1", "set publish_rate_bytes=-1")],
+    [
+        ("dead_letter_policies=a:5", "set dead_letter_policies=a:5"),
+        ("retention_minutes=60", "effective"),
+        ("publish_rate_bytes=-1", "set publish_rate_bytes=-1"),
+    ],
 )
 def test_only_a_policy_that_lifts_a_limit_comes_first(change: str, verb: str) -> None:
     finding = first(magnetar("admin policies set", change, topic="a=b"))

@@ -18,11 +18,12 @@ from broker.protocols.http.console import formats
 from broker.protocols.http.console.charts import MINUTES
 from broker.protocols.http.console.page import Values, hidden_field, url
 from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
-from broker.service.doctor.destructive import inspection_first
 from broker.service.doctor.findings import counted, duration, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
+from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Subject
+from magnetar.dead_letter import REDRIVE
 from magnetar.escapes import escaped, escaped_text
 
 MAX_VALUE_CHARACTERS: Final = 120
@@ -68,6 +69,7 @@ class Templates:
             format_payload=format_payload,
             first=lambda mapping, count: list(islice(mapping.items(), count)),
             FORMATS=FORMATS,
+            REDRIVE=REDRIVE,
             CHART_MINUTES=MINUTES,
             version=__version__,
             static_version=static_version,

@@ -131,7 +131,7 @@ async def test_lists_and_doctor_load_no_topic_after_a_restart_or_a_crash(made):
         (found,) = [one for one in await problems(boss.admin) if one.severity != "note"]
         assert found.problem == "queue 'jobs' of shop/sales has no consumer"
         assert (found.subject, found.subscription) == (Subject("queue", SALES, "jobs"), "")
-        assert shlex.split(found.command)[1:5] == ["admin", "queues", "purge", "jobs"]
+        assert shlex.split(found.command)[1:5] == ["admin", "queues", "get", "jobs"]
         assert loaded([first, second]) == []
         assert (await boss.admin.queues.get("crashed", **IN)).messages == 1
 

@@ -1,4 +1,4 @@
-"""Chooses the command that the console highlights, which people may copy unread.
+"""Chooses the command that `doctor` and the console highlight, which people may copy unread.
 
 Programs get the finding unchanged, because they rely on its command to fix the problem.
 """
@@ -21,7 +21,7 @@ _INSPECTIONS: Final = {
 }
 """Destructive commands, each with a command that only reads and takes the same arguments."""
 _POLICY_CHANGE: Final = re.compile(r"\w+=.*")
-_HARMLESS_VALUES: Final = ("=-1", "=producer_hold")
+_HARMLESS_CHANGE: Final = re.compile(r".*=(-1|producer_hold)|dead_letter_policies=.*")
 
 
 def inspection_first(finding: Finding) -> Finding:
@@ -51,7 +51,7 @@ def _inspection_before(finding: Finding) -> str:
         changes = []
         while scope and _POLICY_CHANGE.fullmatch(scope[0]):
             changes.append(scope.pop(0))
-        if not all(change.endswith(_HARMLESS_VALUES) for change in changes):
+        if not all(map(_HARMLESS_CHANGE.fullmatch, changes)):
             scope = [] if scope == ["--cluster"] else scope
             return shlex.join(["admin", "policies", "effective", *scope])
     return ""
