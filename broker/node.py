@@ -100,9 +100,11 @@ class BrokerNode:
         backup_store: ObjectStore | None = None,
         cpu_s: Callable[[], float] | None = None,
         busy_s: Callable[[], float] = float,
+        resident_bytes: Callable[[], int] | None = None,
     ) -> None:
-        self._cpu_s = cpu_s
         self._busy_s = busy_s
+        self._cpu_s = cpu_s
+        self._resident_bytes = resident_bytes
         self._object_store = object_store
         self._backup_store = backup_store or object_store
         self.settings = settings
@@ -267,6 +269,7 @@ class BrokerNode:
             address=self.address,
             cpu_s=self._cpu_s,
             busy_s=self._busy_s,
+            resident_bytes=self._resident_bytes,
             more_addresses=self._more_addresses(),
             access=self._access,
             forwarder=self._forwarder,

@@ -40,7 +40,7 @@ from server.advertised import warn_if_loopback
 from server.busy_time import BusyTime
 from server.folder_identity import is_copy, renew_identity
 from server.interfaces import boot_id
-from server.memory_limit import default_memory_budget
+from server.memory_limit import default_memory_budget, resident_bytes
 from server.object_stores import ObjectStores
 from server.process import end_process
 from server.security import Security
@@ -163,6 +163,7 @@ async def _running_broker(
         backup_store=settings.stores.backups,
         cpu_s=time.process_time,
         busy_s=BusyTime().total_s,
+        resident_bytes=resident_bytes,
     )
     async with AsyncExitStack() as stack:
         stack.push_async_callback(node.close_admin)

@@ -60,6 +60,8 @@ class BrokerContext:
     """Returns the CPU time of the process, by which background work is paced."""
     busy_s: Callable[[], float] = float
     """Returns the total time in which the broker could not have done more work."""
+    resident_bytes: Callable[[], int] | None = None
+    """Returns the memory that the process uses, which the console shows."""
     more_addresses: Mapping[str, Address] = field(default_factory=dict)
     """The advertised addresses of the other protocols, by protocol name."""
     access: AccessControl = field(default_factory=AccessControl)

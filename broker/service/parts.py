@@ -559,7 +559,15 @@ class BrokerParts:
             broker_id=settings.broker_id,
             clock=clock,
         )
-        self.history = BrokerHistory(self.registry, self.inventory, self.connections, clock)
+        self.history = BrokerHistory(
+            self.registry,
+            self.inventory,
+            self.connections,
+            clock,
+            directory=self.directory,
+            cpu_s=self._context.cpu_s,
+            resident_bytes=self._context.resident_bytes,
+        )
         self.departures = Departures(self.directory, clock)
         self.empty_folders = EmptyFolders(store, self._common_level)
         self.ledger_census = LedgerCensus(LedgerRepository(store), self.background)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from operator import add, sub
 from typing import Final, NamedTuple
 
@@ -13,6 +13,7 @@ from broker.service.monitoring.inventory import TopicInventory
 from broker.service.monitoring.topic_history import TopicHistories
 from broker.topic.meters import Meters
 from magnetar.runtime.clock import Clock
+from metadata.brokers import BrokerDirectory
 from serverlib.histogram import SECONDS
 from serverlib.in_turns import in_turns
 
@@ -33,6 +34,17 @@ class BrokerSample(NamedTuple):
     topics: int = 0
     publish_latencies: tuple[int, ...] = ()
     """The number of batches in each bucket of `serverlib.histogram.SECONDS`."""
+    registered_brokers: int = 0
+    """The size of the cluster at that time. 0 from release 0.5."""
+    reporting_brokers: int = 1
+    cpu_percent: float = 0.0
+    resident_bytes: int = 0
+    """The process's use of one core, and of memory. They are 0 if unknown, and in a sum."""
+
+    @property
+    def is_incomplete(self) -> bool:
+        """Whether a sum lacks a broker, which has stopped since or does not respond."""
+        return self.reporting_brokers < self.registered_brokers
 
 
 class BrokerHistory:
@@ -42,7 +54,15 @@ class BrokerHistory:
         inventory: TopicInventory,
         connections: ConnectionRegister,
         clock: Clock,
+        *,
+        directory: BrokerDirectory,
+        cpu_s: Callable[[], float] | None,
+        resident_bytes: Callable[[], int] | None,
     ) -> None:
+        self._directory = directory
+        self._cpu_s = cpu_s or float
+        self._resident_bytes = resident_bytes or int
+        self._sampled_cpu_s = self._cpu_s()
         self._connections = connections
         self._registry = registry
         self._inventory = inventory
@@ -77,8 +97,19 @@ class BrokerHistory:
         now_s = self._clock.monotonic_s()
         elapsed_s, self._sampled_s = max(now_s - self._sampled_s, 1.0), now_s
         rates = incoming / elapsed_s, outgoing / elapsed_s
+        before_s, self._sampled_cpu_s = self._sampled_cpu_s, self._cpu_s()
         self._samples.append(
-            BrokerSample(time_ms, *rates, backlog, size_bytes, len(topics), tuple(latencies))
+            BrokerSample(
+                time_ms,
+                *rates,
+                backlog,
+                size_bytes,
+                len(topics),
+                tuple(latencies),
+                registered_brokers=len(self._directory.all()),
+                cpu_percent=100 * (self._sampled_cpu_s - before_s) / elapsed_s,
+                resident_bytes=self._resident_bytes(),
+            )
         )
         await self._connections.measure_rates(elapsed_s)
         await self.topics.sample()
@@ -111,6 +142,8 @@ def sum_of_brokers(histories: Iterable[Iterable[BrokerSample]]) -> list[BrokerSa
                     backlog_messages=one.backlog_messages + other.backlog_messages,
                     storage_bytes=one.storage_bytes + other.storage_bytes,
                     topics=one.topics + other.topics,
+                    registered_brokers=max(one.registered_brokers, other.registered_brokers),
+                    reporting_brokers=one.reporting_brokers + other.reporting_brokers,
                     publish_latencies=tuple(
                         map(add, one.publish_latencies, other.publish_latencies)
                     ),

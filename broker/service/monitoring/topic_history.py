@@ -15,6 +15,7 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.features.groups.feature import GROUP, Groups, group_backlogs
 from broker.features.queues.feature import Queues
 from broker.topic.retention.holds import SUBSCRIPTION
+from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from broker.topic.traffic import TrafficCounter
 from magnetar.runtime.clock import Clock
@@ -23,7 +24,7 @@ from serverlib.in_turns import in_turns
 SERIES_PER_SAMPLE: Final = 2_000
 """The work of one call of `sample`. The next call continues with the other topics."""
 MAX_POINTS: Final = 400_000
-"""The points that all loaded topics share. Each takes 40 bytes."""
+"""The points that all loaded topics share. Each takes 56 bytes."""
 MIN_SERIES_POINTS: Final = 8
 MAX_SERIES_POINTS: Final = 240
 MAX_UNLOADED_POINTS: Final = 200_000
@@ -40,6 +41,9 @@ class Point(NamedTuple):
     backlog: int
     held: int
     """A topic's stored bytes, or a subscription's unacknowledged messages."""
+    acknowledged: int = 0
+    failed: int = 0
+    """The totals of a subscription."""
 
 
 _WIDTH: Final = len(Point._fields)
@@ -67,6 +71,8 @@ class OwnerHistory(NamedTuple):
     """Distinguishes a subscription from an earlier one of the same name."""
     points: Sequence[Point]
     """Empty if the topic has no such subscription or group."""
+    has_outcomes: bool = True
+    """False from release 0.5, whose points lack the acknowledged and failed messages."""
 
     def until(self, time_ms: int) -> OwnerHistory:
         """Return a copy in which later points have this time."""
@@ -130,6 +136,8 @@ class _Reading(NamedTuple):
     backlog: int
     held: int = 0
     subscribed_ms: int = 0
+    acknowledged: int = 0
+    failed: int = 0
 
 
 class _Load:
@@ -164,6 +172,8 @@ class _Load:
             consumed=series.consumed_with(reading.counts),
             backlog=reading.backlog,
             held=reading.held,
+            acknowledged=max(reading.acknowledged, series.last.acknowledged),
+            failed=max(reading.failed, series.last.failed),
         )
 
 
@@ -297,9 +307,13 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
         held=topic.log.storage_bytes,
     )
     queue = queues.own if (queues := topic.features.get(Queues)) else None
+    broadcasts: dict[str, list[Subscription]] = {}
     for subscription in topic.state.subscriptions.values():
+        if subscription.member:
+            broadcasts.setdefault(subscription.group, []).append(subscription)
         if subscription.member or not subscription.durable:
             continue
+        totals = subscription.lag_totals
         backlog = subscription.backlog_messages
         if queue is not None and queue.subscription is subscription:
             backlog = queue.length.messages + subscription.messages_in_flight
@@ -309,6 +323,17 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
             backlog=backlog,
             held=subscription.messages_in_flight,
             subscribed_ms=subscription.created_ms,
+            acknowledged=totals.acknowledged,
+            failed=totals.failed,
+        )
+    for name, members in broadcasts.items():
+        yield _Reading(
+            key=SeriesKey(SUBSCRIPTION.code, name),
+            counts={member.traffic: member.traffic.messages for member in members},
+            backlog=max(member.backlog_messages for member in members),
+            held=sum(member.messages_in_flight for member in members),
+            acknowledged=sum(member.lag_totals.acknowledged for member in members),
+            failed=sum(member.lag_totals.failed for member in members),
         )
     if (groups := topic.features.get(Groups)) is not None:
         for name, lag in group_backlogs(topic).items():

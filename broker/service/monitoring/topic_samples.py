@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -25,10 +26,17 @@ class TopicSample:
     time_ms: int
     published_per_second: float = 0.0
     consumed_per_second: float = 0.0
+    acknowledged_per_second: float = 0.0
+    failed_per_second: float = 0.0
+    """Both are NaN while an older broker served a partition."""
     backlog: int = 0
     held: int = 0
     known_partitions: int = 0
     missing_partitions: int = 0
+
+    @property
+    def is_incomplete(self) -> bool:
+        return self.missing_partitions > 0
 
 
 async def sum_of_owners(
@@ -69,7 +77,7 @@ def _add_partition(
     levels: dict[int, Point] = {}
     for owner, following in zip_longest(current, current[1:]):
         points = owner.points
-        _add_rates(samples, points, times_ms)
+        _add_rates(samples, owner, times_ms)
         # An unloaded partition does not change, unless an owner in between is unknown.
         lasts = following.epoch <= owner.epoch + 1 if following else exists
         end_ms = times_ms.stop if lasts else points[-1].time_ms + times_ms.step
@@ -89,16 +97,21 @@ def _add_partition(
             sample.missing_partitions += 1
 
 
-def _add_rates(samples: Sequence[TopicSample], points: Sequence[Point], times_ms: range) -> None:
-    step_s = times_ms.step / 1000
+def _add_rates(samples: Sequence[TopicSample], owner: OwnerHistory, times_ms: range) -> None:
+    step_s, points = times_ms.step / 1000, owner.points
     totals = (_totals_at(points, time_ms) for time_ms in times_ms)
     for sample, (before, after) in zip(samples, pairwise(totals), strict=True):
         sample.published_per_second += (after[0] - before[0]) / step_s
         sample.consumed_per_second += (after[1] - before[1]) / step_s
+        sample.acknowledged_per_second += (after[2] - before[2]) / step_s
+        sample.failed_per_second += (after[3] - before[3]) / step_s
+        is_served = points[0].time_ms <= sample.time_ms < points[-1].time_ms + times_ms.step
+        if is_served and not owner.has_outcomes:
+            sample.acknowledged_per_second = sample.failed_per_second = math.nan
 
 
-def _totals_at(points: Sequence[Point], time_ms: int) -> tuple[float, float]:
-    """Interpolate the numbers of published and consumed messages."""
+def _totals_at(points: Sequence[Point], time_ms: int) -> tuple[float, float, float, float]:
+    """Interpolate the numbers of published, consumed, acknowledged and failed messages."""
     index = bisect_right(points, time_ms, key=_time_of)
     before = points[max(index - 1, 0)]
     after = points[min(index, len(points) - 1)]
@@ -106,4 +119,6 @@ def _totals_at(points: Sequence[Point], time_ms: int) -> tuple[float, float]:
     return (
         before.published + share * (after.published - before.published),
         before.consumed + share * (after.consumed - before.consumed),
+        before.acknowledged + share * (after.acknowledged - before.acknowledged),
+        before.failed + share * (after.failed - before.failed),
     )

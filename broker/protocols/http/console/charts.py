@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Final, Generic, NamedTuple, Protocol, TypeVar
 
 from broker.protocols.http.console import formats
@@ -26,6 +27,9 @@ class _Timed(Protocol):
     @property
     def time_ms(self) -> int: ...
 
+    @property
+    def is_incomplete(self) -> bool: ...
+
 
 Sample = TypeVar("Sample", bound=_Timed)
 
@@ -43,6 +47,8 @@ class Chart(NamedTuple):
     lines: tuple[Line, ...]
     period: str = ""
     """The time that each value covers, if it is not that of a moment."""
+    incomplete: str = ""
+    """The path of the areas in which some brokers or partitions are missing."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +78,19 @@ class Plot(Generic[Sample]):
             )
             for label, column in columns.items()
         )
-        return Chart(title, text(top), lines)
+        return Chart(title, text(top), lines, incomplete=self._incomplete_areas())
+
+    def _x(self, time_ms: int) -> float:
+        return (time_ms - self.start_ms) / (self.end_ms - self.start_ms) * WIDTH
+
+    def _incomplete_areas(self) -> str:
+        areas = []
+        for is_incomplete, group in groupby(self.samples, lambda sample: sample.is_incomplete):
+            if is_incomplete:
+                run = [*group]
+                left = max(self._x(run[0].time_ms - self.step_ms), 0)
+                areas.append(f"M{left:.1f} 0H{self._x(run[-1].time_ms):.1f}V{HEIGHT}H{left:.1f}z")
+        return "".join(areas)
 
     def rates(self, measures: Mapping[str, Callable[[Sample], float]]) -> Chart:
         chart = self.chart("Messages per second", measures)
@@ -84,8 +102,7 @@ class Plot(Generic[Sample]):
         last_ms = -math.inf
         for sample, height in zip(self.samples, heights, strict=True):
             if not math.isnan(height):
-                x = (sample.time_ms - self.start_ms) / (self.end_ms - self.start_ms) * WIDTH
-                point = f"{x:.1f} {HEIGHT * (1 - height):.1f}"
+                point = f"{self._x(sample.time_ms):.1f} {HEIGHT * (1 - height):.1f}"
                 is_connected = sample.time_ms - last_ms <= 2 * self.step_ms
                 parts.append(f"L{point}" if is_connected else f"M{point}h0")
                 last_ms = sample.time_ms

@@ -22,8 +22,8 @@ from broker.service.monitoring.history import BrokerSample
 from broker.service.monitoring.topic_history import (
     TOPICS_PER_TURN,
     OwnerHistory,
+    Point,
     SeriesKey,
-    points_in,
 )
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.admin.codec import fill, id_message, id_of, read, scheduled_id_of
@@ -41,6 +41,8 @@ ROWS_PER_TURN: Final = 500
 """The number of rows to convert before yielding to the event loop."""
 MESSAGES_PER_TURN: Final = 50
 _USAGE_NUMBERS: Final = TopicUsage._fields[:-2]
+_POINT_NUMBERS: Final = 5
+"""The numbers of a point that all releases send."""
 _usage_numbers = attrgetter(*_USAGE_NUMBERS)
 
 
@@ -121,7 +123,9 @@ class InspectionCalls:
         self, request: pb.BrokerHistoryRequest, reply: pb.BrokerHistoryReply
     ) -> None:
         for one in await self._here.history(request.since_ms):
-            reply.samples.add(**one._asdict())
+            fields: dict[str, Any] = one._asdict()
+            del fields["reporting_brokers"]
+            reply.samples.add(**fields)
 
     async def GetTopicHistory(
         self, request: pb.TopicHistoryRequest, reply: pb.TopicHistoryReply
@@ -131,7 +135,11 @@ class InspectionCalls:
             request.topics, key, request.start_ms, request.step_ms
         )
         async for history in in_turns(found, TOPICS_PER_TURN):
-            fields: dict[str, Any] = history._asdict() | {"points": chain(*history.points)}
+            fields: dict[str, Any] = history._asdict() | {
+                "points": chain(*(point[:_POINT_NUMBERS] for point in history.points)),
+                "outcomes": chain(*(point[_POINT_NUMBERS:] for point in history.points)),
+            }
+            del fields["has_outcomes"]
             reply.owners.add(**fields)
 
 
@@ -141,6 +149,14 @@ async def _fill_in_turns(reply: Any, found: SearchPage | PartitionMatches) -> No
         fill(reply.messages.add(), message)
         if number % MESSAGES_PER_TURN == 0:
             await yield_to_loop()
+
+
+def _points_of(owner: pb.TopicHistoryReply.Owner) -> list[Point]:
+    numbers, outcomes = owner.points, owner.outcomes
+    return [
+        Point(*numbers[at : at + _POINT_NUMBERS], *outcomes[2 * index : 2 * index + 2])
+        for index, at in enumerate(range(0, len(numbers), _POINT_NUMBERS))
+    ]
 
 
 class RemoteInspection:
@@ -218,7 +234,8 @@ class RemoteInspection:
                 start_ms=owner.start_ms,
                 is_loaded=owner.is_loaded,
                 subscribed_ms=owner.subscribed_ms,
-                points=points_in(owner.points),
+                points=_points_of(owner),
+                has_outcomes=bool(owner.outcomes or not owner.points),
             )
             async for owner in in_turns(reply.owners, TOPICS_PER_TURN)
         ]
@@ -235,6 +252,9 @@ class RemoteInspection:
                 storage_bytes=one.storage_bytes,
                 topics=one.topics,
                 publish_latencies=tuple(one.publish_latencies),
+                registered_brokers=one.registered_brokers,
+                cpu_percent=one.cpu_percent,
+                resident_bytes=one.resident_bytes,
             )
             for one in reply.samples
         ]

@@ -2,7 +2,8 @@
 
 - `cluster_pages`, `tenant_pages`, `policy_pages`: the overview, servers, tenants and policies
 - `topic_pages`, `subscription_pages`, `message_pages`, `delayed_pages`, `dead_letter_pages`: topics
-- `topic_charts`: the charts of a topic, a queue or a group
+- `topic_charts`: the charts of a topic, a subscription, a queue or a group
+- `reason_groups`: groups dead letters by their reason
 - `event_pages`: the history of events
 - `schema_pages`: schemas, their versions and differences
 - `transaction_pages`: the open transactions

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -18,8 +17,10 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages.reason_groups import ESCAPE, grouped
 from broker.protocols.http.console.pages.topic_pages import topic_listing
-from broker.selector import parse_filter
+from broker.selector import MessageFilter, parse_filter
+from broker.selector.like import LikePattern
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.doctor.findings import counted, short_name
 from magnetar import dead_letter
@@ -77,17 +78,15 @@ async def _oldest(call: Call) -> tuple[list[Letter], int]:
 async def _dead_letters(call: Call) -> Values:
     with suppress(SubscriptionNotFound):
         letters, total = await _oldest(call)
-        reasons = Counter(one.failure.reason for one in letters)
-        by_count = {"reason": lambda one: one[0], "count": lambda one: one[1]}
+        reasons = grouped(one.failure.reason for one in letters)
+        by_count = {"reason": lambda one: one.text, "count": lambda one: one.letters}
         by_time = {
             "reason": lambda one: one.failure.reason,
             "time": lambda one: one.failure.failed_at_ms,
         }
         return {
             "total": total,
-            "reasons": Listing(
-                "reasons", reasons.items(), call.query, by_count, "-count", PAGE_ROWS
-            ),
+            "reasons": Listing("reasons", reasons, call.query, by_count, "-count", PAGE_ROWS),
             "letters": Listing("letters", letters, call.query, by_time, "time", 2 * PAGE_ROWS),
         }
     stats = await call.administration.topics.topics.stats(call.topic)
@@ -107,11 +106,30 @@ def _selected(call: Call) -> dict[str, str]:
     return selected | ({dead_letter.REASON: ""} if "no-reason" in call.query else {})
 
 
+def _filter(call: Call) -> MessageFilter | None:
+    conditions = [f"{name} = {_literal(value)}" for name, value in _selected(call).items()]
+    if "like" in call.query:
+        pattern = _literal(call.query["like"])
+        conditions.append(f"{dead_letter.REASON} LIKE {pattern} ESCAPE '{ESCAPE}'")
+    return parse_filter("*", " AND ".join(conditions))
+
+
+def _literal(text: str) -> str:
+    return "'{}'".format(text.replace("'", "''"))
+
+
 async def _ask_to_redrive(call: Call) -> Question:
+    _filter(call)  # an invalid pattern is refused before the question
     (letters, total), selected = await _oldest(call), _selected(call)
-    matching = sum(selected.items() <= one.failure.properties().items() for one in letters)
-    amount = counted(min(matching if selected else total, MAX_REDRIVEN), "dead letter")
-    is_estimate = selected and len(letters) < total and dead_letter.MESSAGE_ID not in selected
+    like = LikePattern(call.query.get("like", "%"), ESCAPE)
+    matching = sum(
+        selected.items() <= one.failure.properties().items()
+        and bool(like.matches(one.failure.reason))
+        for one in letters
+    )
+    is_part = bool(selected) or "like" in call.query
+    amount = counted(min(matching if is_part else total, MAX_REDRIVEN), "dead letter")
+    is_estimate = is_part and len(letters) < total and dead_letter.MESSAGE_ID not in selected
     return Question(
         f"Redrive from {short_name(call.topic)}?",
         f"This publishes {'at least ' * bool(is_estimate)}{amount} to the original topic again."
@@ -121,13 +139,7 @@ async def _ask_to_redrive(call: Call) -> Question:
 
 
 async def _redrive(call: Call) -> Done:
-    condition = " AND ".join(
-        "{} = '{}'".format(name, value.replace("'", "''"))
-        for name, value in _selected(call).items()
-    )
-    request = RedriveRequest(
-        call.topic, REDRIVE, "", parse_filter("*", condition), MAX_REDRIVEN, STALL_TIMEOUT_S
-    )
+    request = RedriveRequest(call.topic, REDRIVE, "", _filter(call), MAX_REDRIVEN, STALL_TIMEOUT_S)
     done = await call.broker.redrive_everywhere(call.principal, request)
     notice = f"Redrove {counted(done.moved, 'dead letter')}."
     if done.refused or done.without_target:

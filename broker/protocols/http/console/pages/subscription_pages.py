@@ -1,10 +1,13 @@
-"""One subscription, and the actions that move or delete it."""
+"""The lag of all subscriptions, one subscription, and the actions that move or delete it."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from broker.access.context import acting_as
+from broker.access.rules import STATS
 from broker.api.requests import SYSTEM
 from broker.api.transactions import id_named_in
 from broker.protocols.http.console.formats import parse_time
@@ -19,9 +22,14 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
+from broker.service.administration.backlogs import COLUMNS
 from broker.service.administration.search.values import SearchQuery
 from broker.service.doctor.findings import counted
+from magnetar.admin.backlog_values import SubscriptionBacklog
+from magnetar.admin.inspection_values import Finding
+from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import SubscriptionStats, Where
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument
@@ -36,12 +44,34 @@ def _page(call: Call) -> str:
     return url("subscription", topic=call.topic, subscription=call.resource.subscription)
 
 
+async def _subscriptions(call: Call) -> Values:
+    async def fetch(page: PageRequest) -> tuple[Sequence[SubscriptionBacklog], PageInfo]:
+        found = await call.administration.backlogs.list(
+            call.text("tenant"), call.text("namespace"), page, include_all=True
+        )
+        return found.subscriptions, found.page
+
+    return {"backlogs": await Listing.fetched("backlogs", fetch, call.query, COLUMNS, "-backlog")}
+
+
+async def _findings(call: Call, stats: SubscriptionStats) -> list[Finding]:
+    if not (
+        stats.backlog_messages and await call.may(STATS, replace(call.resource, subscription=""))
+    ):
+        return []
+    api = call.administration
+    found = await api.diagnosis.of_loaded(await api.topics.topics.stats(call.topic))
+    return [one for one in found if one.subscription == stats.name]
+
+
 async def _subscription(call: Call) -> Values:
     stats = await _stats(call)
     columns = {"name": lambda one: one.name, "backlog": lambda one: one.backlog_messages}
     by_tag = {"tag": lambda one: one.tag, "messages": lambda one: one.messages}
     return {
         "stats": stats,
+        "findings": await _findings(call, stats),
+        **await topic_charts.of_subscription(call),
         "may_peek": await call.may("subscriptions.peek", call.resource),
         "skipped": Listing("skipped", stats.skipped_tags, call.query, by_tag, "-messages"),
         "transaction_in": id_named_in,
@@ -124,7 +154,10 @@ async def _delete(call: Call) -> Done:
     return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}.")
 
 
-PAGES: Final = (Page("subscription", "subscriptions.stats", _subscription, SUBSCRIPTION),)
+PAGES: Final = (
+    Page("subscriptions", "cluster.diagnose", _subscriptions),
+    Page("subscription", "subscriptions.stats", _subscription, SUBSCRIPTION),
+)
 ACTIONS: Final = (
     Action("reset", "subscriptions.seek", _reset, SUBSCRIPTION, _ask_to_reset),
     Action("skip", "subscriptions.skip", _skip, SUBSCRIPTION, _ask_to_skip),

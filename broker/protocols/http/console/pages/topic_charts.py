@@ -1,8 +1,10 @@
-"""The charts on the pages of a topic, a queue and a group. The page has authorized the caller."""
+"""The charts on the pages of a topic, subscription, queue or group, which authorize the caller."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Mapping
+from operator import attrgetter
+from typing import Final
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.groups.feature import GROUP
@@ -14,9 +16,16 @@ from broker.service.monitoring.topic_samples import TopicSample
 from broker.topic.retention.holds import SUBSCRIPTION
 from magnetar.admin.group_values import GroupDetails
 
+_Measures = Mapping[str, Callable[[TopicSample], float]]
+_consumed = attrgetter("consumed_per_second")
+_OUTCOMES: Final[_Measures] = {
+    "acknowledged": attrgetter("acknowledged_per_second"),
+    "failed": attrgetter("failed_per_second"),
+}
+
 
 async def of_topic(call: Call) -> Values:
-    plot, values = await _with_rates(call, [call.topic], WHOLE_TOPIC, "delivered")
+    plot, values = await _with_rates(call, [call.topic], WHOLE_TOPIC, {"delivered": _consumed})
     values["charts"] += [
         plot.chart("Backlog", {"messages": lambda sample: sample.backlog}),
         plot.chart("Storage", {"stored": lambda sample: sample.held}, formats.size, unit=1024),
@@ -24,9 +33,20 @@ async def of_topic(call: Call) -> Values:
     return values
 
 
+async def of_subscription(call: Call) -> Values:
+    key = SeriesKey(SUBSCRIPTION.code, call.resource.subscription)
+    plot, values = await _with_rates(call, [call.topic], key, _OUTCOMES)
+    levels = plot.chart(
+        "Backlog",
+        {"messages": lambda sample: sample.backlog, "unacknowledged": lambda sample: sample.held},
+    )
+    values["charts"].append(levels)
+    return values
+
+
 async def of_queue(call: Call, topic: str) -> Values:
     key = SeriesKey(SUBSCRIPTION.code, QUEUE_SUBSCRIPTION)
-    plot, values = await _with_rates(call, [topic], key, "delivered")
+    plot, values = await _with_rates(call, [topic], key, _OUTCOMES)
     queued = plot.chart(
         "Queued messages",
         {
@@ -41,25 +61,22 @@ async def of_queue(call: Call, topic: str) -> Values:
 async def of_group(call: Call, group: GroupDetails) -> Values:
     """Chart the group's partitions, which are only those that the caller may see."""
     topics = {f"persistent://{group.namespace}/{partition.topic}" for partition in group.partitions}
-    kind, label = (SUBSCRIPTION, "delivered") if group.type == "share" else (GROUP, "committed")
-    plot, values = await _with_rates(call, topics, SeriesKey(kind.code, group.name), label)
+    kind, rates = SUBSCRIPTION, _OUTCOMES
+    if group.type != "share":
+        kind, rates = GROUP, {"committed": _consumed}
+    plot, values = await _with_rates(call, topics, SeriesKey(kind.code, group.name), rates)
     values["charts"].append(plot.chart("Lag", {"messages": lambda sample: sample.backlog}))
     return values
 
 
 async def _with_rates(
-    call: Call, topics: Collection[str], key: SeriesKey, consumed_label: str
+    call: Call, topics: Collection[str], key: SeriesKey, measures: _Measures
 ) -> tuple[Plot[TopicSample], Values]:
     minutes = call.number("minutes", 0, MINUTES[-1]) or MINUTES[0]
     history = await call.administration.cluster.topic_history(topics, key, minutes * 60_000)
     times_ms = history.times_ms
     plot = Plot(history.samples, times_ms[0], times_ms[-1], times_ms.step)
-    rates = plot.rates(
-        {
-            "published": lambda sample: sample.published_per_second,
-            consumed_label: lambda sample: sample.consumed_per_second,
-        }
-    )
+    rates = plot.rates({"published": lambda sample: sample.published_per_second, **measures})
     incomplete_ms = [sample.time_ms for sample in history.samples if sample.missing_partitions]
     return plot, {
         "charts": [rates],
