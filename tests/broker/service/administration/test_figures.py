@@ -71,6 +71,22 @@ async def test_the_list_says_that_it_lacks_the_backlogs_of_a_dead_broker():
         assert await prints("billing")
 
 
+async def test_commands_show_the_lag_and_leave_the_columns_of_scripts_alone():
+    async with InProcessCluster() as cluster, cluster.broker("b1") as node, client(node) as sdk:
+        await sdk.subscribe("t", "billing")
+        await publish(sdk, "t", 1)
+
+        async def run(words):
+            line = f"admin {words} --url magnetar://{node.address}"
+            return await asyncio.to_thread(CliRunner().invoke, app, line)
+
+        assert "not shrinking" in (await run("subscriptions backlogs --all")).stdout
+        assert "not shrinking" not in (await run("subscriptions backlogs")).stdout
+        for words in ("topics stats t", "subscriptions stats t billing"):
+            result = await run(words)
+            assert "acknowledged/s 0.0" in result.stderr and "shrinking" not in result.stdout
+
+
 async def test_storage_includes_delayed_messages_also_while_unloaded():
     async with InProcessCluster() as cluster, cluster.broker("b1") as node, client(node) as sdk:
         topics = sdk.admin.topics
