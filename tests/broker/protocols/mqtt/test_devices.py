@@ -285,7 +285,9 @@ async def test_doctor_tells_an_offline_client_from_one_that_does_not_acknowledge
         assert (silent.code, silent.subject.name) == ("not_acknowledging", "stuck")
     assert "is sent no more" in silent.effect
 
-    assert "backlog of 3 messages" in (await command(cluster, f"{away.command} --yes")).output
+    assert away.command.startswith("magnetar admin devices get away")
+    ending = away.command.replace(" get ", " end-session ")
+    assert "backlog of 3 messages" in (await command(cluster, f"{ending} --yes")).output
     await stuck.acknowledge(message)
     await stuck.peek()
     assert not await device_findings(admin)

@@ -26,7 +26,7 @@ from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
 from broker.service.administration.backlogs import COLUMNS
 from broker.service.administration.search.values import SearchQuery
-from broker.service.doctor.findings import counted
+from broker.service.doctor.findings import Code, counted
 from magnetar.admin.backlog_values import SubscriptionBacklog
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.pages import PageInfo, PageRequest
@@ -61,7 +61,8 @@ async def _findings(call: Call, stats: SubscriptionStats) -> list[Finding]:
         return []
     api = call.administration
     found = await api.diagnosis.of_loaded(await api.topics.topics.stats(call.topic))
-    return [one for one in found if one.subscription == stats.name]
+    own = (one for one in found if one.subscription == stats.name)
+    return [one for one in own if one.code != Code.TRANSACTION_OPEN]  # which has its own banner
 
 
 async def _subscription(call: Call) -> Values:

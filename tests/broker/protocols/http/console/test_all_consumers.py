@@ -127,7 +127,9 @@ async def test_the_members_of_a_group_are_consumers_before_their_first_commit(wo
                 return "warehouse kafka – 127.0.0.1" in (await root.get("topic", topic=topic)).text
 
             await eventually(is_shown, True)
-            assert "warehouse Kafka group 0 – – – 1" in (await root.get("topic", topic=topic)).text
+            assert (
+                "warehouse Kafka group 0 – – – – – 1" in (await root.get("topic", topic=topic)).text
+            )
             assert re.search(
                 r"/orders .* B 1 0$", (await root.get("topics")).text.split(" Show")[0]
             )
