@@ -1,4 +1,4 @@
-"""Measures how fast the backlog of one subscription or Kafka group grows and shrinks.
+"""Measures how fast the backlog of one subscription or other consumer grows and shrinks.
 
 The hot paths only count. The broker's maintenance samples the totals, and a rate is computed on
 demand, over the same minute as those of `traffic`.
