@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from contextlib import suppress
+from random import Random
 from typing import Final
 
 from broker.topic.log.topic_log import TopicLog
@@ -19,7 +20,9 @@ KEYS_PER_ENTRY: Final = 8
 def hot_key_share(log: TopicLog) -> float:
     """Return that key's share of the latest messages in the tail cache, from 0 to 1."""
     last = log.managed.last_confirmed
-    keys = Counter[bytes | None]()
+    keys = defaultdict[bytes | None, float](float)
+    # Messages at a fixed distance would all have the same key if the keys take turns.
+    random = Random(last.entry_id)
     entries = size_bytes = 0
     for entry_id in range(last.entry_id, max(last.entry_id - MAX_ENTRIES, -1), -1):
         entry = log.cached(last.ledger_id, entry_id)
@@ -27,12 +30,12 @@ def hot_key_share(log: TopicLog) -> float:
             break
         entries += 1
         size_bytes += len(entry.body)
-        indexes = range(0, entry.count, -(-entry.count // KEYS_PER_ENTRY))
+        indexes = random.sample(range(entry.count), min(entry.count, KEYS_PER_ENTRY))
         with suppress(InvalidFrame):
             view = entry.view()
             for index in indexes:
-                keys[view.partition_key_bytes(index)] += entry.count // len(indexes)
-    total = keys.total()
-    del keys[None]
+                keys[view.partition_key_bytes(index)] += entry.count / len(indexes)
+    total = sum(keys.values())
+    keys.pop(None, None)
     # After a rollover, so few batches may have one key by chance.
     return max(keys.values()) / total if keys and entries >= MIN_ENTRIES else 0.0

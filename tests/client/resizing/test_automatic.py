@@ -309,6 +309,22 @@ async def test_one_hot_key_gets_no_partitions(cluster):
     assert "one key has 100% of its messages" in (await finding(cluster)).problem
 
 
+@pytest.mark.parametrize(
+    ("keys", "partitions"), [("abcd", 3), ("ahhhbhhhchhh", 1)], ids=["even", "one hot key"]
+)
+async def test_keys_that_take_turns_in_a_batch_count_by_their_share(cluster, keys, partitions):
+    await cluster.create(1, "s")
+    producer = await cluster.client.create_producer(TOPIC)
+    for _ in range(12):
+        for key in (keys * 32)[:128]:
+            producer.send(b"", partition_key=key)
+        await producer.flush()
+    saturate_owner(cluster)
+    await set_policy(cluster, "1-8")
+
+    assert await balance(cluster) == partitions
+
+
 async def test_doctor_reports_a_hot_topic_without_partitions(cluster):
     await cluster.create(0)
     await (await cluster.traffic()).send()
