@@ -49,6 +49,7 @@ from metadata.partitioned_topics import (
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord
 from tenants.global_order import check_partitions_keep_order
+from tenants.partition_range import AUTO_RESIZE, partition_range
 
 Change = Callable[[PartitionedTopicRecord], PartitionedTopicRecord]
 
@@ -113,6 +114,9 @@ class Resizing:
             layout = record.current_layout
             if Size(layout.partitions, layout.epoch) != resize.size:
                 raise ResourceInUse("it has been resized since its load was measured")
+            policies = await self._broker.resolver.resolve(TopicName.parse(record.name))
+            if not _allows(policies.auto_resize_partitions, resize):
+                raise ResourceInUse(f"its policy {AUTO_RESIZE} has changed since the decision")
             wanted = layout.resized(resize.partitions, self._broker.clock.wall_ms())
             planned = await self._plan(record, wanted, 0, None, is_automatic=True)
             change = f"its partitions went from {layout.partitions:,} to {resize.partitions:,}"
@@ -322,6 +326,13 @@ class Resizing:
             other = await self._stored_operations.find(key)
             if other is not None and other.topic == operation.topic and key != operation.key:
                 raise ConnectionFailed(f"a {other.kind} operation has to finish first")
+
+
+def _allows(policy: str, resize: Resize) -> bool:
+    """A growth may end below the range, because a limit on topics can make it smaller."""
+    lowest, highest = partition_range(policy)
+    is_growth = resize.partitions > resize.size.partitions
+    return resize.partitions <= highest and (is_growth or resize.partitions >= lowest)
 
 
 def _may_be_empty(partition: TopicRecord) -> bool:

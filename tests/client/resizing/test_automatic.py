@@ -78,6 +78,11 @@ async def make(cluster: Cluster, size: Size, partitions: int, leader: int = 0) -
         await cluster.nodes[leader].broker.balancer.leader.resize(resize)
 
 
+async def create_resizable(cluster: Cluster, partitions: int, *subscriptions: str) -> None:
+    await cluster.client.admin.policies.set({POLICY: "1-8"}, namespace="public/default")
+    await cluster.create(partitions, *subscriptions)
+
+
 async def refused(cluster: Cluster, text: str) -> None:
     before = await cluster.topics.get(TOPIC)
     with pytest.raises(ResourceInUse, match=text):
@@ -135,7 +140,7 @@ async def test_a_hot_topic_grows_onto_other_brokers_and_shrinks_with_its_keys_in
 
 
 async def test_two_leaders_cause_one_resize(cluster):
-    await cluster.create(1)
+    await create_resizable(cluster, 1)
 
     results = await asyncio.gather(
         make(cluster, Size(1, 0), 2), make(cluster, Size(1, 0), 3, leader=1), return_exceptions=True
@@ -146,10 +151,22 @@ async def test_two_leaders_cause_one_resize(cluster):
     assert len(await resize_events(cluster)) == 1
 
 
+@pytest.mark.parametrize(("policy", "partitions"), [("3-8", 2), ("1-5", 6), ("off", 2), ("off", 6)])
+async def test_a_resize_is_refused_if_the_policy_has_changed_since_the_decision(
+    cluster, policy, partitions
+):
+    await cluster.create(4, "s")
+    await set_policy(cluster, policy)
+
+    with pytest.raises(ResourceInUse, match=f"{POLICY} has changed"):
+        await make(cluster, Size(4, 0), partitions)
+    assert (await cluster.topics.get(TOPIC)).partitions == 4
+
+
 async def test_another_broker_finishes_the_resize_of_a_dead_leader_and_records_it(
     cluster, monkeypatch
 ):
-    await cluster.create(1)
+    await create_resizable(cluster, 1)
     change = Resizing._change
 
     async def fail_at_leader(resizing, *arguments):
@@ -190,7 +207,7 @@ async def test_a_single_broker_without_balancing_honours_the_policy():
 
 
 async def test_a_limit_on_topics_makes_the_growth_smaller(cluster):
-    await cluster.create(1)
+    await create_resizable(cluster, 1)
     await cluster.client.admin.tenants.set_limits("public", {"max_topics": 3})
 
     await make(cluster, Size(1, 0), 5)
@@ -201,7 +218,7 @@ async def test_a_limit_on_topics_makes_the_growth_smaller(cluster):
 
 
 async def test_clients_that_would_not_follow_prevent_it_but_not_a_manual_resize(cluster):
-    await cluster.create(2)
+    await create_resizable(cluster, 2)
     client = cluster.client
 
     async with await client.create_producer(partition(1)):
@@ -214,7 +231,7 @@ async def test_clients_that_would_not_follow_prevent_it_but_not_a_manual_resize(
 
 
 async def test_a_producer_name_prevents_it_unless_its_producer_is_known_to_follow(cluster):
-    await cluster.create(1)
+    await create_resizable(cluster, 1)
 
     async with await cluster.client.create_producer(TOPIC, "follower"):
         await make(cluster, Size(1, 0), 2)
@@ -233,7 +250,7 @@ async def test_the_offsets_of_a_kafka_group_prevent_it():
         Client(f"magnetar://{node.address}") as client,
     ):
         cluster = Cluster(machine, [node], client)
-        await cluster.create(1)
+        await create_resizable(cluster, 1)
         await (await cluster.traffic()).send()
         async with connected(node.kafka_address) as raw:
             assert not await raw.commit("billing", "orders", 1)
@@ -250,7 +267,7 @@ async def test_the_offsets_of_a_kafka_group_prevent_it():
     ],
 )
 async def test_compaction_and_replication_prevent_it(cluster, policies, text):
-    await cluster.create(1, "s")
+    await create_resizable(cluster, 1, "s")
     owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
     owner.policies = replace(owner.policies, **policies)
 
@@ -258,14 +275,14 @@ async def test_compaction_and_replication_prevent_it(cluster, policies, text):
 
 
 async def test_delayed_messages_prevent_it(cluster):
-    await cluster.create(1, "s")
+    await create_resizable(cluster, 1, "s")
     await (await cluster.traffic()).producer.send(b"", deliver_after=3_600)
 
     await refused(cluster, "it has delayed messages")
 
 
 async def test_a_stuck_message_prevents_it(cluster, monkeypatch):
-    await cluster.create(1, "s")
+    await create_resizable(cluster, 1, "s")
     consumer = await cluster.client.subscribe(TOPIC, "s", consumer_type=ConsumerType.KeyShared)
     traffic = await cluster.traffic()
     await traffic.send(1)
