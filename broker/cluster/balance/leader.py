@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from broker.cluster.balance.decision import Allowed, History, Move, decide
@@ -101,8 +102,13 @@ class Leader:
         self._max_topics = max((one.topics for one in loads), default=0)
         if not has_work:
             self._trends = {}
-        # The partitions of a broker that does not respond would seem idle.
-        if len(loads) == len(brokers) and await self._resize_topics(loads):
+        if len(loads) != len(brokers):
+            # The partitions of a broker that does not respond would seem idle, but may be busy.
+            self._trends = {
+                topic: replace(one, quiet_since_s=None, quiet_peak=0.0)
+                for topic, one in self._trends.items()
+            }
+        elif await self._resize_topics(loads):
             return  # the loads are outdated
         if self._limits.moves_per_minute:
             await self._move_topics(loads, hand_off_targets(brokers))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from typer.testing import CliRunner
@@ -195,6 +196,27 @@ async def test_nothing_is_resized_while_a_broker_does_not_respond(cluster, monke
         patch.setattr(cluster.nodes[2].broker.balancer, "load", fail)
         assert await balance(cluster) == 1
     assert await balance(cluster) == 2
+
+
+async def test_the_time_in_which_a_broker_does_not_respond_is_not_quiet(cluster, monkeypatch):
+    await cluster.create(2, "s")
+    await set_policy(cluster, "1-4")
+    leader = cluster.nodes[0].broker.balancer.leader
+    now_s = 0
+    monkeypatch.setattr(leader, "_limits", replace(AT_ONCE, shrink_delay_s=100))
+    monkeypatch.setattr(leader, "_clock", SimpleNamespace(monotonic_s=lambda: now_s))
+
+    async def fail():
+        raise ConnectionFailed("it is overloaded")
+
+    assert await balance(cluster) == 2
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster.nodes[2].broker.balancer, "load", fail)
+        await balance(cluster)
+    now_s = 100
+    assert await balance(cluster) == 2
+    now_s = 200
+    assert await balance(cluster) == 1
 
 
 async def test_a_single_broker_without_balancing_honours_the_policy():
