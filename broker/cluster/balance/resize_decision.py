@@ -8,7 +8,7 @@ move can help. It shrinks when half of its partitions would have been enough for
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from statistics import fmean
 from typing import Final, NamedTuple
@@ -32,6 +32,7 @@ UNEVEN_RATIO: Final = 3.0
 MAX_PERIOD_S: Final = 8 * 86_400.0
 """A load that returns within this time after it has fallen is expected to return again."""
 FORGET_S: Final = 600.0
+"""The delays of a topic begin again if no report has had it for this long."""
 MAX_RESIZES: Final = 4
 """The most that one decision proposes."""
 
@@ -163,7 +164,7 @@ def decide_resizes(
     `allowed` names the brokers that may get a partition of each topic. A resize that is refused is
     proposed again after its whole delay.
     """
-    kept = {topic: one for topic, one in trends.items() if now_s - one.seen_s < FORGET_S}
+    kept = dict(_remembered(trends, now_s))
     due: list[tuple[float, Resize]] = []
     for topic in topics:
         if not (topic.highest and topic.size.partitions):
@@ -186,6 +187,16 @@ def decide_resizes(
             resizes.append(resize)
             kept[resize.topic] = _proposed(kept[resize.topic], resize, now_s)
     return resizes, kept
+
+
+def _remembered(trends: Mapping[str, Trend], now_s: float) -> Iterator[tuple[str, Trend]]:
+    """A topic may be unloaded between its peaks, so their period is kept longer than its delays."""
+    for topic, one in trends.items():
+        unseen_s = now_s - one.seen_s
+        if unseen_s < FORGET_S:
+            yield topic, one
+        elif unseen_s <= MAX_PERIOD_S and (one.fell_s is not None or one.min_quiet_s):
+            yield topic, Trend(one.size, one.seen_s, fell_s=one.fell_s, min_quiet_s=one.min_quiet_s)
 
 
 def _growth(

@@ -175,6 +175,26 @@ def test_a_manual_resize_starts_the_quiet_time_again():
     assert model.run(10, lambda _: 0) == [1]
 
 
+def test_a_daily_peak_keeps_its_partitions_although_the_topic_is_unloaded_at_night():
+    model = Model()
+    days = []
+    for _ in range(4):
+        days.append(model.run(100, lambda _: 3) + model.run(300, lambda _: 0))
+        model.now_s += 86_000
+
+    assert days == [[4, 1], [4], [], []]
+
+
+def test_a_topic_that_was_unloaded_for_long_starts_its_delays_again():
+    model = Model()
+    assert model.run(100, lambda _: 3) + model.run(300, lambda _: 0) == [4, 1]
+    model.run(10, lambda _: 3)
+    model.now_s += 86_000
+
+    assert model.run(20, lambda _: 3) == []
+    assert model.run(10, lambda _: 3) == [4]
+
+
 def test_hot_topics_do_not_count_on_the_same_room_and_none_waits_for_ever():
     def partition(name: str, load: float, lowest: int) -> PartitionLoad:
         return PartitionLoad(f"{TOPIC}-{name}-partition-0", load, 0, 0, 0, lowest, 8)
