@@ -32,7 +32,7 @@ UNEVEN_RATIO: Final = 3.0
 MAX_PERIOD_S: Final = 8 * 86_400.0
 """A load that returns within this time after it has fallen is expected to return again."""
 FORGET_S: Final = 600.0
-"""The delays of a topic begin again if no report has had it for this long."""
+"""The delays of a topic begin again if a report of it is overdue by this long."""
 MAX_RESIZES: Final = 4
 """The most that one decision proposes."""
 
@@ -164,7 +164,7 @@ def decide_resizes(
     `allowed` names the brokers that may get a partition of each topic. A resize that is refused is
     proposed again after its whole delay.
     """
-    kept = dict(_remembered(trends, now_s))
+    kept = dict(_remembered(trends, now_s, limits))
     due: list[tuple[float, Resize]] = []
     for topic in topics:
         if not (topic.highest and topic.size.partitions):
@@ -189,10 +189,12 @@ def decide_resizes(
     return resizes, kept
 
 
-def _remembered(trends: Mapping[str, Trend], now_s: float) -> Iterator[tuple[str, Trend]]:
+def _remembered(
+    trends: Mapping[str, Trend], now_s: float, limits: BalanceLimits
+) -> Iterator[tuple[str, Trend]]:
     """A topic may be unloaded between its peaks, so their period is kept longer than its delays."""
     for topic, one in trends.items():
-        unseen_s = now_s - one.seen_s
+        unseen_s = now_s - one.seen_s - limits.interval_s
         if unseen_s < FORGET_S:
             yield topic, one
         elif unseen_s <= MAX_PERIOD_S and (one.fell_s is not None or one.min_quiet_s):

@@ -195,6 +195,19 @@ def test_a_topic_that_was_unloaded_for_long_starts_its_delays_again():
     assert model.run(10, lambda _: 3) == [4]
 
 
+def test_a_topic_grows_with_the_longest_pause_between_checks():
+    limits = BalanceLimits(interval_s=3_600)
+    model = Model()
+    reports = model.reports(3)
+    topics = topics_of(reports, limits)
+    allowed = {TOPIC: frozenset(model.names)}
+
+    _, trends = decide_resizes(topics, reports, allowed, {}, 0, limits)
+    resizes, _ = decide_resizes(topics, reports, allowed, trends, 3_601, limits)
+
+    assert [one.partitions for one in resizes] == [4]
+
+
 def test_hot_topics_do_not_count_on_the_same_room_and_none_waits_for_ever():
     def partition(name: str, load: float, lowest: int) -> PartitionLoad:
         return PartitionLoad(f"{TOPIC}-{name}-partition-0", load, 0, 0, 0, lowest, 8)
