@@ -16,12 +16,7 @@ from magnetar import Client
 from metadata.ledgers import Fragment
 from tests.ledger.cluster import cluster
 from tests.support.cluster import InProcessCluster
-
-
-def write(root: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (root / name).parent.mkdir(parents=True, exist_ok=True)
-        (root / name).write_text(text)
+from tests.support.files import write
 
 
 def test_version_2_limits_a_child_of_the_own_group_and_undoes_it(tmp_path, monkeypatch) -> None:

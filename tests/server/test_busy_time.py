@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from server.busy_time import BusyTime
-from tests.bench.test_limited import write
+from tests.support.files import write
 
 V1 = {"cpu/a/cpu.cfs_quota_us": "5000", "cpu/a/cpu.cfs_period_us": "50000"}
 

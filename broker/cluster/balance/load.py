@@ -16,6 +16,7 @@ from broker.cluster.balance.resize_decision import is_hot, use_of
 from broker.settings import KIB, BalanceLimits
 from broker.topic.state.producer_access import AccessState
 from broker.topic.topic import Topic
+from broker.topic.traffic import TrafficCounter
 from magnetar.admin.values import BrokerLoad, PartitionLoad, TopicLoad
 from magnetar.runtime.clock import Clock, yield_to_loop
 from tenants.partition_range import partition_range
@@ -60,12 +61,18 @@ async def busy_topics(topics: Sequence[Topic], clock: Clock, window_s: float) ->
 
 
 def _load_of(topic: Topic, now_s: float, window_s: float) -> float:
-    load = 0.0
-    for counter in topic.traffic_counters():
-        if counter.active:
-            messages, size_bytes = counter.rates(now_s, window_s)
-            load += messages + size_bytes / KIB
-    return load
+    return sum(_rate(one, now_s, window_s) for one in topic.traffic_counters() if one.active)
+
+
+def _live_load_of(topic: Topic, now_s: float, window_s: float) -> float:
+    """Leave out the reading of backlogs, which a resize would not move to other partitions."""
+    incoming = _rate(topic.publishing.traffic, now_s, window_s)
+    return sum(min(_rate(one, now_s, window_s), incoming) for one in topic.traffic_counters())
+
+
+def _rate(counter: TrafficCounter, now_s: float, window_s: float) -> float:
+    messages, size_bytes = counter.rates(now_s, window_s)
+    return messages + size_bytes / KIB
 
 
 async def report(
@@ -84,7 +91,8 @@ async def report(
     partitions = []
     for number, topic in enumerate(topics, 1):
         if topic.memory is None and (topic in listed or topic.policies.auto_resize_partitions):
-            load = loads.get(topic, 0.0)
+            now_s = clock.monotonic_s()
+            load = _live_load_of(topic, now_s, limits.window_s) if topic in loads else 0.0
             use = use_of(load, total, busy, limits)
             partitions.append(_partition_load(topic, load, with_keys=is_hot(use, busy)))
         if number % MEASURED_AT_ONCE == 0:

@@ -168,7 +168,7 @@ class PartitionLoad:
 
     Attributes:
         topic: The full name of the topic or partition.
-        load: The load, in the same unit as `BrokerLoad.load`.
+        load: The load, in the same unit as `BrokerLoad.load`, without the reading of backlogs.
         hot_key_share: The share of its latest messages that have the most frequent key. It is 0
             unless the partition is too busy for its broker.
         layout_epoch: The number of resizes of its topic.

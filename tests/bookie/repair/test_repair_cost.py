@@ -123,6 +123,7 @@ async def test_a_copy_that_another_process_moved_to_a_lost_bookie_is_replaced(wo
 async def test_a_lost_bookie_does_not_wait_for_routine_planning(world, parts, monkeypatch, stage):
     monkeypatch.setattr("bookie.repair.auditor.auditor_of", lambda *_: "a")
     monkeypatch.setattr("serverlib.background_work.ITEMS_PER_TURN", 1)
+    monkeypatch.setattr("serverlib.background_work.TURN_CPU_S", 0)
     ledger = replace(await written(world), ensemble_size=2, write_quorum=2, wanted_write_quorum=2)
     await change(parts, ledger, fragments=(Fragment(0, ("a", "c")),))
     background = BackgroundWork(SystemClock())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 import json
 import os
@@ -10,22 +9,19 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
 from unittest.mock import patch
 
 import pytest
-from typer.testing import CliRunner, Result
 
-from broker.node import BrokerNode
 from magnetar import Client, ConsumerType
 from magnetar.admin.topics import Topics
 from magnetar.cli.admin import discards
-from magnetar.cli.app import app
 from magnetar.cli.resources.commands import apply
 from magnetar.errors import OperationTimeout, ResourceInUse
 from metadata.topics import TopicRepository
-from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, client
+from tests.broker.access.guarded import ORDERS, SECRET, access, client
 from tests.broker.peers.sites import sites
+from tests.client.cli.resource_site import Site
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
@@ -98,43 +94,6 @@ tenants:
 
 def sales(section: str, *, top: str = "") -> str:
     return f"version: 1\n{top}\ntenants: {{shop: {{namespaces: {{sales: {{{section}}}}}}}}}"
-
-
-class Site:
-    """Runs commands as one role."""
-
-    def __init__(self, node: BrokerNode, role: str = "root") -> None:
-        self.node = node
-        self.environment = {"MAGNETAR_TOKEN": KEY.sign({"sub": role})}
-
-    async def run(self, *words: str, file: str | bytes | None = None) -> Result:
-        arguments = [*words, "--url", f"magnetar://{self.node.address}"]
-        with patch.dict(os.environ, self.environment):
-            return await asyncio.to_thread(CliRunner().invoke, app, arguments, input=file)
-
-    async def export(self, *options: str) -> str:
-        done = await self.run("export", *options)
-        assert done.exit_code == 0, (done.output, done.exception)
-        return done.stdout
-
-    async def apply(self, file: str | bytes, *options: str, result: str = "applied") -> Any:
-        done = await self.run("apply", "-", "--json", *options, file=file)
-        assert done.stdout, (done.output, done.exception)
-        report = json.loads(done.stdout)
-        assert report["result"] == result, done.stdout
-        assert (done.exit_code == 0) == (result in ("applied", "planned"))
-        return report
-
-    async def check_mistakes(self, file: str) -> None:
-        """Check that exactly the lines with a comment are reported, with the comment's words."""
-        before = await Site(self.node).export()
-        found = (await self.apply(file, result="invalid"))["mistakes"]
-        comments = enumerate((text.partition("# ")[2] for text in file.splitlines()), start=1)
-        expected = {line: words for line, words in comments if words}
-        assert [mistake["line"] for mistake in found] == [*expected], json.dumps(found)
-        for mistake in found:
-            assert expected[mistake["line"]] in mistake["text"]
-        assert await Site(self.node).export() == before
 
 
 @asynccontextmanager

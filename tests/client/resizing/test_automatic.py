@@ -30,7 +30,7 @@ from tenants.policies import TopicPolicies
 from tests.broker.cluster.balance.acquainted import acquainted
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
-from tests.client.cli.test_cli_apply import Site
+from tests.client.cli.resource_site import Site
 from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, consumed, partition, running_cluster
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
@@ -337,6 +337,16 @@ async def test_doctor_says_what_prevents_a_growth_and_its_command_works(cluster)
     assert (await finding(cluster)).remedy.startswith("add a broker")
     for node in cluster.nodes:
         node.broker.balancer._busy.measure = float
+    assert await finding(cluster) is None
+
+
+async def test_reading_a_backlog_gets_no_partitions(cluster):
+    await hot_topic(cluster)
+    await set_policy(cluster, "1-8")
+    owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
+    owner.subscription_named("s").traffic.count(1_000_000, 0)
+
+    assert await balance(cluster) == 1
     assert await finding(cluster) is None
 
 

@@ -51,6 +51,11 @@ PROMISES = {
             "broker/peers/failover::the_gateway_follows_a_failover_and_loses_no_leased_message"
         ),
     },
+    "cookbook/partitioned_topics.md": {
+        "never resizes a replicated or compacted topic": (
+            "client/resizing/automatic::compaction_and_replication_prevent_it"
+        ),
+    },
     "reference/behaviour/partitioned_topics.md": {
         "lose nothing when a topic shrinks": (
             "client/resizing/removal::a_client_of_one_draining_partition_keeps_it_and_loses_nothing"

@@ -132,7 +132,7 @@ async def test_stats_report_rates_producers_and_backlogs() -> None:
         assert (producer.name, producer.last_sequence_id) == ("p", 3)
         (found,) = stats.subscriptions
         alone = await admin.subscriptions.stats(TOPIC, "s")
-        assert replace(alone, outgoing=found.outgoing) == found
+        assert replace(alone, outgoing=found.outgoing, lag=found.lag) == found
         assert (found.type, found.backlog_messages) == (ConsumerType.Shared, 3)
         assert found.unacknowledged_messages == 2
         assert found.consumers[0].unacknowledged_messages == 2

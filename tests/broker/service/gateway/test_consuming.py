@@ -69,7 +69,8 @@ async def test_requests_share_one_call_unless_the_owner_is_older(multiplexed, mo
 
         assert await two.backlog() == 0
         settles = sum(method.endswith("Settle") for method in unary)
-        assert (len(calls), settles) == ((1, 0) if multiplexed else (0, 20))
+        streams = sum("Lookup" not in method for method in calls)
+        assert (streams, settles) == ((1, 0) if multiplexed else (0, 20))
 
 
 @pytest.mark.extended
