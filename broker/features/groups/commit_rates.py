@@ -20,14 +20,16 @@ class CommitRates:
         self._meters: dict[str, LagMeter] = {}
 
     def count(self, before: GroupPositioned | None, after: GroupPositioned) -> None:
-        """Count the messages that a commit passes. Those that a reset skips do not count."""
+        """Count the stored messages that a commit passes. A reset forward is such a commit."""
         if after.offset == NO_OFFSET:
             self._meters.pop(after.group, None)
             del self._committed[after.group]
             return
         self._start(after.group)
         if before is not None and before.reset_ms == after.reset_ms:
-            self._committed[after.group] += self._log.messages_between(before.offset, after.offset)
+            log = self._log
+            start = max(before.offset, log.offsets.start, log.deleted_below)
+            self._committed[after.group] += log.messages_between(start, after.offset)
 
     def sample(self, groups: Collection[str]) -> None:
         for group in groups:

@@ -616,6 +616,12 @@ class TopicLog:
         # Use only the exact ordinal, so that lost entries are never skipped silently.
         return self.index.first_ordinal_of(ledgers[0].ledger_id)
 
+    @property
+    def deleted_below(self) -> int:
+        """The ordinal below which the log and its compacted run are known to have nothing."""
+        run = self.compacted_run
+        return (self.known_first_ordinal or 0) if run is None else run.start
+
     def forget_ledgers(self) -> None:
         """Remove trimmed ledgers from the index."""
         ledgers = self.managed.record.ledgers

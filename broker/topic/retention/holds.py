@@ -144,8 +144,18 @@ class Holds:
 
     def oldest_message(self, hold: Hold) -> int:
         """Return the ordinal of the first message that `backlog_messages` may count."""
-        start, aborted = self.backlog_start(hold), self._topic.log.transactions.aborted
+        start, aborted = self._stored_start(hold), self._topic.log.transactions.aborted
         return aborted.first_outside(start) if aborted and hold.kind.omits_aborted else start
+
+    def _stored_start(self, hold: Hold) -> int:
+        """Return the `backlog_start`, or the first stored message if that one was deleted.
+
+        A subscription's cursor is moved instead, and a sparse hold may have copies.
+        """
+        start = self.backlog_start(hold)
+        if hold.kind is SUBSCRIPTION or hold.kind.is_sparse:
+            return start
+        return max(start, self._topic.log.deleted_below)
 
     def backlog_messages(self, hold: Hold) -> int:
         """Return the number of messages that a hold still has to get."""
@@ -160,7 +170,7 @@ class Holds:
             return hold.messages
         log = topic.log
         count = log.unaborted_between if hold.kind.omits_aborted else log.messages_between
-        return count(hold.ordinal, log.end_ordinal)
+        return count(self._stored_start(hold), log.end_ordinal)
 
     def backlogs(self) -> list[KindBacklog]:
         """Return the backlog of the subscriptions, and then those of the features' consumers."""

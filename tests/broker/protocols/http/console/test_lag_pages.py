@@ -12,6 +12,7 @@ from broker.protocols.http.console.pages.reason_groups import grouped
 from broker.service.administration import backlogs
 from broker.service.administration.cluster_view import ClusterView
 from broker.service.monitoring.history import BrokerSample, sum_of_brokers
+from broker.service.monitoring.lags import groups_of
 from broker.topic.lag_meter import LagTotals
 from magnetar import ConsumerType
 from magnetar.admin.pages import PageRequest
@@ -123,6 +124,31 @@ async def test_one_page_has_all_kinds_of_consumers(all_ports: World) -> None:
             assert (await visitor.get(link)).status == 200
     async with all_ports.visitor(tenant_of(await all_ports.topic())) as stranger:
         assert "audit" not in (await stranger.get("subscriptions")).text
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_reloaded", [False, True], ids=["loaded", "reloaded"])
+async def test_deleted_messages_are_not_a_groups_lag(all_ports: World, is_reloaded: bool) -> None:
+    topic, admin = await orders(all_ports), all_ports.client.admin
+    partition = f"{topic}-partition-0"
+
+    async def figures():
+        return [row.backlog_messages for row in await rows(all_ports, include_all=True)]
+
+    with closing(Consumer(settings(all_ports, topic, group_id="audit"))) as consumer:
+        await commit(consumer, 2, 2)
+        await eventually(figures, [16])
+        await admin.topics.truncate(topic)
+        await all_ports.publish(partition, *"abc")
+        if is_reloaded:
+            await admin.topics.unload(topic)
+
+        [group] = (await admin.topics.stats(topic)).groups
+        assert group.backlog_messages == group.lag.backlog_messages == 3
+        assert group.lag.oldest_backlog_ms
+        await commit(consumer, 11, 10)
+        await eventually(figures, [2])
+    assert [one.totals.acknowledged for one in groups_of(loaded(all_ports, partition))] == [1]
 
 
 async def _has(figures, row) -> bool:
