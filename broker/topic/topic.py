@@ -537,6 +537,7 @@ class Topic:
 
     def follow(self, policies: TopicPolicies, log_policy: LogPolicy) -> None:
         """Apply new policies. Producers learn of a new message size limit when they reconnect."""
+        rules = self.policies.dead_letter_policies
         self.resolved_policies = policies
         self.policies = policies.for_dead_letters() if self._has_dead_letters else policies
         self.inactivity.policies_changed()
@@ -548,6 +549,8 @@ class Topic:
             feature.policies_changed()
         for subscription in self.subscriptions():
             subscription.policies_changed()
+            if rules != self.policies.dead_letter_policies:
+                subscription.dead_letter_policies_changed()
         self.quota.check_soon()
         self.expiry_timer.check_soon()
         self.log.managed.policy = log_policy

@@ -477,10 +477,12 @@ class Subscription:
         if self.mode_for(self.kind).prioritized != self.dispatcher.mode.prioritized:
             for consumer in list(self.consumers):
                 self.disconnect(consumer, ConnectionFailed("the policy priority_dispatch changed"))
-        if self.dead_letter_rule is not None:
-            self._host.dead_letter_topic_changed()
         self.backlog_expiry.changed()
         self.dispatcher.follow_policies()
+
+    def dead_letter_policies_changed(self) -> None:
+        """Apply the topic's new `dead_letter_policies`, which may no longer have a rule for it."""
+        self._host.dead_letter_topic_changed()
 
     @property
     def overrides(self) -> QueueOverrides | None:
@@ -575,6 +577,8 @@ class Subscription:
         idle_ms = self._clock.wall_ms() - self.dispatcher.counts().last_delivered_ms
         if not self.consumers and idle_ms > WINDOW_S * 1000:
             self.lag_meter.restart(self.lag_totals)
+        if not self.consumers and self.dead_letter_rule is not None:
+            self._host.dead_letter_topic_changed()  # it may be newer than the policy
         self.absences.admit(session, request, self._log.load_id)
         # Pulsar's clients do not say whether they reconnect.
         is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)

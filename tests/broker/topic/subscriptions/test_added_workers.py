@@ -190,6 +190,25 @@ async def test_the_policy_changes_the_limit_and_the_topic_of_a_running_consumer(
     await (await subscribe(client, 2, "failures")).close()
 
 
+async def test_the_recorded_dead_letter_topics_follow_the_policy():
+    async with InProcessCluster(brokers=("b1",)) as cluster:
+        node = cluster.brokers["b1"]
+        async with Client(f"magnetar://{node.address}") as client:
+            await subscribe(client, 5, "earlier")
+            topic = node.broker.registry.get("persistent://public/default/orders")
+
+            def recorded():
+                return [x.rpartition("/")[2] for x in topic.log.managed.record.dead_letter_topics]
+
+            await set_rule(client, "billing:2:failures", 2)
+            await eventually(recorded, ["failures"])
+            await set_rule(client, None, 5)
+            await eventually(recorded, ["earlier"])
+            await set_rule(client, "audit:2:later,billing:6", 6)
+            await client.subscribe("orders", "audit")
+            await eventually(recorded, ["earlier", "later"])
+
+
 async def test_a_topic_is_not_its_own_dead_letter_topic(client):
     consumer = await subscribe(client, 2)
 
