@@ -153,6 +153,10 @@ class Dispatcher(Generic[C]):
         self._throttle.follow(self._host.policies)
         self.offer_all()
 
+    def follow_max_deliveries(self) -> None:
+        """Apply a lower limit to the messages that wait for their redelivery."""
+        self._outcomes.exhaust_waiting()
+
     def restart(self, after: Position) -> None:
         """Forget all outstanding messages, and continue after this position."""
         self._clear()

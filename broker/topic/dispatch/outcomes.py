@@ -245,6 +245,23 @@ class OutcomeHandler:
 
     # --- dead-lettering
 
+    def exhaust_waiting(self) -> None:
+        """Dead-letter the messages that wait for a redelivery which the limit no longer allows."""
+        limit = self._host.max_deliveries
+        exhausted = [
+            (entry, part.mask, History(part.redelivered, reason=part.reason))
+            for entry in (self._outstanding.waiting if limit else ())
+            for part in entry.parts
+            if part.wait in (Wait.READY, Wait.TIME) and part.redelivered >= limit
+        ]
+        for entry, mask, history in exhausted:
+            if mask := mask & ~self._progress.counts.pending_in(entry.first_ordinal):
+                self._outstanding.withdraw(entry.key, mask)
+                returned = Returned(
+                    entry.key, entry.first_ordinal, entry.count, entry.keys, was_in_flight=False
+                )
+                self._wait(returned, mask, history, 0.0)
+
     def forward_exhausted(self) -> None:
         """Dead-letter the waiting messages that reached `max_deliveries`."""
         while not self._closed and (entry := self._outstanding.first_exhausted()) is not None:

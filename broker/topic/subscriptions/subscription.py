@@ -483,6 +483,8 @@ class Subscription:
     def dead_letter_policies_changed(self) -> None:
         """Apply the topic's new `dead_letter_policies`, which may no longer have a rule for it."""
         self._host.dead_letter_topic_changed()
+        if not self.is_queue:
+            self.dispatcher.follow_max_deliveries()
 
     @property
     def overrides(self) -> QueueOverrides | None:

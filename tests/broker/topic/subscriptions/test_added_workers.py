@@ -190,6 +190,36 @@ async def test_the_policy_changes_the_limit_and_the_topic_of_a_running_consumer(
     await (await subscribe(client, 2, "failures")).close()
 
 
+@pytest.mark.parametrize("kind", [ConsumerType.Shared, ConsumerType.KeyShared])
+@pytest.mark.parametrize("is_delayed", [False, True], ids=["ready", "delayed"])
+async def test_a_lower_limit_applies_to_the_messages_that_wait_for_a_retry(
+    client, kind, is_delayed
+):
+    options = {"consumer_type": kind, "dead_letter_policy": DeadLetterPolicy(9)}
+    backoff = [0, 3_600_000 * is_delayed]
+    consumer = await client.subscribe("orders", "billing", redelivery_backoff=backoff, **options)
+    await publish(client, [b"bad"])
+    consumer.negative_acknowledge(await consumer.receive(30_000))
+    last = await consumer.receive(30_000)
+    consumer.pause()
+    consumer.negative_acknowledge(last)
+    await consumer.close()
+
+    await set_rule(client, "billing:3", 3)
+    assert (await stats(client)).backlog_messages == 1
+    await set_rule(client, "billing:2", 2)
+
+    async def backlog():
+        return (await stats(client)).backlog_messages
+
+    await eventually(backlog, 0)
+    async with await client.create_reader("orders-billing-dead", EARLIEST) as reader:
+        assert (await reader.read_next(30_000)).properties["dead_letter.attempts"] == "2"
+    async with await client.subscribe("orders", "billing", **options) as consumer:
+        await publish(client, [b"bad"])
+        assert (await consumer.receive(30_000)).redelivery_count == 0
+
+
 async def test_the_recorded_dead_letter_topics_follow_the_policy():
     async with InProcessCluster(brokers=("b1",)) as cluster:
         node = cluster.brokers["b1"]
