@@ -488,6 +488,8 @@ class Access:
     """The layout by which the producer routes, or None if it chooses partitions itself."""
     keeps_partition: bool = False
     """True if the producer has a layout, but would use this partition after a shrink, too."""
+    has_router: bool = False
+    """True if the application's router chooses among the partitions of the layout."""
     topic_created_ms: int = 0
     """The partition's creation time from the previous connection of a producer with a layout."""
     takes_name_over: bool = True

@@ -153,10 +153,10 @@ class PartitionLayout:
                 f"cannot remove {topic.name}: {client}; try again when that client has closed"
             )
 
-    def clients_that_stay(self, *, forwarders: bool) -> Iterator[str]:
+    def clients_that_stay(self, *, forwarders: bool, with_hosts: bool = True) -> Iterator[str]:
         """Describe the connected clients that would not follow a resize."""
         for name, producer in self._topic.publishing.producers.items():
-            who = f"producer {name!r}{_at(producer.host)}"
+            who = f"producer {name!r}{_at(producer.host) * with_hosts}"
             if producer.keeps_partition:
                 yield f"{who} sets sequence ids, so it keeps its partitions"
             elif producer.layout is None and (forwarders or not is_forwarding(name)):
@@ -165,7 +165,7 @@ class PartitionLayout:
             kind = f"consumer of {subscription.name!r}" if subscription.name else "reader"
             for consumer in subscription.consumers:
                 if not consumer.whole_topic:
-                    who = f"{consumer.name!r}{_at(consumer.host)}, a {kind},"
+                    who = f"{consumer.name!r}{_at(consumer.host) * with_hosts}, a {kind},"
                     yield f"{who} chooses partitions itself"
         if self._topic.fetcher is not None and self._topic.fetcher.is_in_use:
             yield "a consumer that reads by offset chooses partitions itself"

@@ -3,18 +3,35 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final
 
+from broker.api.requests import SubscriptionKind
 from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention import holds
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
+from magnetar.dead_letter import REDRIVE
 from magnetar.topic import TopicName
 from metadata.layouts import mark_at
 
 STUCK_MS: Final = 60_000
 """A message is stuck if its subscription has acknowledged one that is this much newer."""
+UNACKNOWLEDGING_MS: Final = 5_000
+"""Consumers that hold messages this long without an acknowledgement may be waiting for more."""
+RETURN_MS: Final = 86_400_000
+"""A producer that chose partitions itself may be restarting, or run periodically."""
+_LIMITS_PER_PARTITION: Final = (
+    "backlog_quota_bytes",
+    "retention_bytes",
+    "publish_rate_messages",
+    "publish_rate_bytes",
+    "dispatch_rate_messages",
+    "dispatch_rate_bytes",
+    "subscription_dispatch_rate_messages",
+    "subscription_dispatch_rate_bytes",
+)
 _FOLLOWING_KINDS: Final = (
     holds.SUBSCRIPTION,
     holds.FIRST_SUBSCRIPTION,
@@ -23,9 +40,13 @@ _FOLLOWING_KINDS: Final = (
 )
 
 
-async def first_obstacle(topic: Topic) -> str:
-    """Return why the partition's topic must not be resized automatically now, or ""."""
-    if found := next(_obstacles(topic), ""):
+async def first_obstacle(topic: Topic, shrinks_to: int | None, now_ms: int) -> str:
+    """Return why the partition's topic must not be resized automatically now, or "".
+
+    Everyone who may see the topic's statistics may see the text, so it names no host.
+    """
+    of_shrink = () if shrinks_to is None else _of_shrink(topic, shrinks_to)
+    if found := next(chain(_obstacles(topic), of_shrink, _of_recent_use(topic, now_ms)), ""):
         return found
     for subscription in topic.durable_subscriptions():
         if await _is_stuck(subscription, topic.log):
@@ -41,7 +62,12 @@ def _obstacles(topic: Topic) -> Iterator[str]:
         yield "it is replicated, and a resize would also apply to the clients of the other clusters"
     if topic.compactor.has_policy or topic.log.compacted_run is not None:
         yield "it is compacted, and a key's old value would stay in another partition"
-    yield from topic.layout.clients_that_stay(forwarders=False)
+    if topic.subscription_named(REDRIVE) is not None:
+        yield "it holds dead letters, whose order a resize would not keep"
+    yield from topic.layout.clients_that_stay(forwarders=False, with_hosts=False)
+    for name, producer in topic.publishing.producers.items():
+        if producer.has_router:
+            yield f"producer {name!r} chooses partitions with its own router"
     for hold in topic.holds:
         if hold.kind not in _FOLLOWING_KINDS:
             yield f"{hold} has positions in its partitions"
@@ -59,6 +85,29 @@ def _obstacles(topic: Topic) -> Iterator[str]:
         yield from _absent_names(topic)
 
 
+def _of_shrink(topic: Topic, partitions: int) -> Iterator[str]:
+    """Partitions also provide other things than the CPU time of brokers."""
+    for policy in _LIMITS_PER_PARTITION:
+        if getattr(topic.policies, policy) > 0:
+            yield f"its policy {policy} applies to each partition, so fewer would allow less"
+    for subscription in topic.durable_subscriptions():
+        is_failover = subscription.kind is SubscriptionKind.FAILOVER
+        if is_failover and len(subscription.consumers) > partitions:
+            yield f"some consumers of subscription {subscription.name!r} would get no partition"
+
+
+def _of_recent_use(topic: Topic, now_ms: int) -> Iterator[str]:
+    for subscription in topic.durable_subscriptions():
+        is_waiting = now_ms - subscription.acknowledging.last_acknowledged_ms > UNACKNOWLEDGING_MS
+        if is_waiting and subscription.dispatcher.mode.guarded and subscription.messages_in_flight:
+            yield (
+                f"the consumers of subscription {subscription.name!r} hold messages without"
+                " acknowledging any, and would stop at a resize"
+            )
+    if now_ms - topic.publishing.own_routing_ended_ms < RETURN_MS:
+        yield "a producer that chooses partitions itself has used it within the last day"
+
+
 def _absent_names(topic: Topic) -> Iterator[str]:
     """Only a connected producer shows whether it sets sequence ids."""
     for source in topic.state.sources:
@@ -66,8 +115,7 @@ def _absent_names(topic: Topic) -> Iterator[str]:
         if is_absent and not source.automatic and not is_forwarding(source.name):
             yield (
                 f"the producer name {source.name!r} is not connected, and may be bound to its"
-                " partitions; connect it, or remove it with `magnetar admin topics"
-                " forget-producers`"
+                " partitions; connect it, or forget the names that will not return"
             )
 
 

@@ -15,7 +15,12 @@ from typing import Final
 
 from broker.cluster.balance.decision import Allowed, History, Move, decide
 from broker.cluster.balance.peer import Connect, loads_of
-from broker.cluster.balance.resize_decision import Resize, Trend, decide_resizes, topics_of
+from broker.cluster.balance.resize_decision import (
+    Resize,
+    Trend,
+    decide_resizes,
+    topics_of,
+)
 from broker.cluster.ownership.placement import Placement
 from broker.settings import BalanceLimits
 from magnetar.admin.values import BrokerLoad
@@ -35,6 +40,10 @@ HEAD_START_S: Final = 0.25
 Producers pause least if moves do not compete. But on an overloaded broker a move takes seconds,
 because each of its steps waits behind the traffic.
 """
+
+EXAMINED_PARTITIONS_PER_S: Final = 1_000
+"""With many reported partitions, the leader decides about resizes less often."""
+MAX_RESIZE_PAUSE_S: Final = 10.0
 
 _log = logging.getLogger(__name__)
 
@@ -63,6 +72,7 @@ class Leader:
         self._max_topics = 0
         self._has_resizable = has_resizable
         self._trends: dict[str, Trend] = {}
+        self._resizes_due_s = 0.0
         self.resize: Callable[[Resize], Awaitable[None]] | None = None
         """Makes a resize. The administration sets it."""
 
@@ -114,23 +124,25 @@ class Leader:
             await self._move_topics(loads, hand_off_targets(brokers))
 
     async def _resize_topics(self, loads: Sequence[BrokerLoad]) -> bool:
-        """Return whether a topic was resized."""
-        if self.resize is None:
+        """Return whether load has gone to other brokers."""
+        now_s = self._clock.monotonic_s()
+        if self.resize is None or now_s < self._resizes_due_s:
             return False
-        has_policy = any(one.max_partitions for load in loads for one in load.partitions)
-        topics = topics_of(loads, self._limits) if has_policy else []
+        count = sum(1 for load in loads for one in load.partitions if one.max_partitions)
+        self._resizes_due_s = now_s + min(count // EXAMINED_PARTITIONS_PER_S, MAX_RESIZE_PAUSE_S)
+        topics = topics_of(loads, self._limits) if count else []
         allowed = await self.allowed(one.topic for one in topics if one.highest)
         resizes, self._trends = decide_resizes(
-            topics, loads, allowed, self._trends, self._clock.monotonic_s(), self._limits
+            topics, loads, allowed, self._trends, now_s, self._limits
         )
-        has_resized = False
+        has_moved_load = False
         for resize in resizes:
             try:
                 await self.resize(resize)
-                has_resized = True
+                has_moved_load |= bool(resize.targets)
             except MagnetarError as error:
                 _log.debug("%s was not resized: %s", resize.topic, error)
-        return has_resized
+        return has_moved_load
 
     async def _move_topics(
         self, loads: Sequence[BrokerLoad], brokers: Sequence[BrokerRegistration]

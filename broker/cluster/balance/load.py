@@ -89,10 +89,11 @@ async def report(
     total = sum(loads.values())
     listed = set(heapq.nlargest(limits.reported_topics, loads, key=loads.__getitem__))
     partitions = []
+    now_s = clock.monotonic_s()
     for number, topic in enumerate(topics, 1):
         if topic.memory is None and (topic in listed or topic.policies.auto_resize_partitions):
-            now_s = clock.monotonic_s()
-            load = _live_load_of(topic, now_s, limits.window_s) if topic in loads else 0.0
+            if load := loads.get(topic, 0.0):
+                load = min(load, _live_load_of(topic, now_s, limits.window_s))
             use = use_of(load, total, busy, limits)
             partitions.append(_partition_load(topic, load, with_keys=is_hot(use, busy)))
         if number % MEASURED_AT_ONCE == 0:

@@ -83,6 +83,7 @@ def access_of(opening: pb.OpenProducer, waiting: Callable[[], None]) -> Access:
         partitions=opening.partitions,
         layout=layout_of(opening.layout) if opening.HasField("layout") else None,
         keeps_partition=opening.keeps_partition,
+        has_router=opening.has_router,
         topic_created_ms=opening.topic_created_ms,
     )
 

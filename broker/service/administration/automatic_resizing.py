@@ -24,6 +24,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, Topic
 from magnetar.topic import TopicName
 
 MAX_EXAMINED: Final = 20
+TENANT_LIMIT: Final = "its tenant has reached the limit max_topics"
 
 _log = logging.getLogger(__name__)
 
@@ -88,7 +89,8 @@ class AutomaticResizing:
             await self._broker.internal_topics.refuse("resize", TopicName.parse(topic.topic))
             await self._resizing.check_automatic_growth(topic.topic)
         except (InvalidArgument, ResourceInUse, TopicTerminated) as error:
-            return str(error)
+            # Only the administrators of a tenant may see how much of its limit it uses.
+            return TENANT_LIMIT if "(limit max_topics)" in str(error) else str(error)
         return ""
 
 

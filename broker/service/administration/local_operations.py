@@ -77,7 +77,9 @@ class LocalOperations:
                     raise refusal
                 return Prepared({"": 0})
             case OperationKind.RESIZE:
-                if proposal.is_automatic and (obstacle := await first_obstacle(found)):
+                if proposal.is_automatic and (
+                    obstacle := await first_obstacle(found, proposal.amount, self._clock.wall_ms())
+                ):
                     raise ResourceInUse(obstacle)
                 found.layout.check_resize(proposal.amount)
                 return Prepared()

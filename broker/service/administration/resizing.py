@@ -118,7 +118,8 @@ class Resizing:
             if not _allows(policies.auto_resize_partitions, resize):
                 raise ResourceInUse(f"its policy {AUTO_RESIZE} has changed since the decision")
             wanted = layout.resized(resize.partitions, self._broker.clock.wall_ms())
-            planned = await self._plan(record, wanted, 0, None, is_automatic=True)
+            first_removed = resize.partitions if resize.partitions < layout.partitions else None
+            planned = await self._plan(record, wanted, 0, first_removed, is_automatic=True)
             change = f"its partitions went from {layout.partitions:,} to {resize.partitions:,}"
             return planned._replace(reason=f"{change}, because {resize.reason}")
 

@@ -18,12 +18,12 @@ def of_shortage(topic: TopicUse, room: Collection[str], obstacle: str) -> Iterat
     if hot is None:
         if obstacle:
             yield Finding(
-                severity=WARNING,
+                severity=NOTE,
                 code=Code.PARTITIONS_NEEDED,
                 problem=f"{name} has {counted(count, 'partition')}, although its policy"
                 f" {AUTO_RESIZE} asks for {topic.lowest:,}: {obstacle}",
                 effect="it is not resized automatically",
-                remedy="remove that cause, resize the topic yourself, or change the policy",
+                remedy="resize it yourself if its clients can follow, or turn its policy off",
                 command=magnetar("admin topics stats", name),
                 topic=topic.topic,
             )
@@ -42,7 +42,7 @@ def of_shortage(topic: TopicUse, room: Collection[str], obstacle: str) -> Iterat
         command = magnetar("admin brokers load")
     elif obstacle:
         cause = obstacle
-        remedy = "remove that cause, or resize the topic yourself if its clients can follow"
+        remedy = "resize the topic yourself, if its clients can follow"
     elif count >= topic.highest:
         cause = f"its policy {AUTO_RESIZE} " + ("allows no more" if topic.highest else "is off")
         remedy = "let the cluster add partitions, or resize the topic yourself"

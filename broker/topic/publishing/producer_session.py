@@ -43,6 +43,7 @@ class ProducerSession:
         "drops_waiting",
         "grant",
         "has_delayed",
+        "has_router",
         "has_waited_for_memory",
         "held",
         "host",
@@ -129,6 +130,7 @@ class ProducerSession:
         self.layout: Layout | None = None
         """The layout by which the producer routes, or None if it chooses partitions itself."""
         self.keeps_partition = access.keeps_partition
+        self.has_router = access.has_router
         self.own_max_bytes = 0
         """If not 0, it replaces the policy `max_message_size_bytes` for this producer."""
         self.limits_payloads = access.limits_payloads

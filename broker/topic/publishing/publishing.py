@@ -16,6 +16,7 @@ from broker.api.requests import (
 )
 from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.settings import BrokerLimits
+from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
 from broker.topic.publishing.backpressure import Backpressure
@@ -82,6 +83,8 @@ class Publishing:
         self.clients: set[object] = set()
         """The clients that publish through one of a broker's own producers."""
         self.layout = NEVER_RESIZED
+        self.own_routing_ended_ms = 0
+        """When a producer last closed that had chosen this partition itself."""
         self.admission = ProducerAdmission(state.access, state.write, self._end_fenced)
         self.opening = 0
         """The number of producers that are opening or waiting for exclusive access."""
@@ -387,6 +390,10 @@ class Publishing:
         `exclusive_return_s`.
         """
         self.host.touch()
+        if session.has_router or (
+            session.layout is None and not is_forwarding(session.producer_name)
+        ):
+            self.own_routing_ended_ms = self._clock.wall_ms()
         self._decisions.drop_held(session)
         self.throttle.leave(session)
         if expected:

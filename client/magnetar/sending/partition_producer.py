@@ -20,6 +20,7 @@ class PartitionProducer(Producer[Any]):
     missing: PartitionNotFound | None = None
     """Set if the partition does not exist. Its pending messages wait to be routed again."""
     on_outdated: Callable[[], None]
+    has_router = False
     _keeps_partition = False
     _created_ms = 0
     _has_reported = False
@@ -50,6 +51,7 @@ class PartitionProducer(Producer[Any]):
         opening = super()._open_request(relay)
         opening.layout.CopyFrom(self._layout_message())
         opening.keeps_partition = self._keeps_partition
+        opening.has_router = self.has_router
         opening.topic_created_ms = self._created_ms if opening.producer_epoch else 0
         self._next_request = None
         return opening

@@ -54,6 +54,7 @@ class PartitionProducers:
         *,
         is_named: bool,
         is_exclusive: bool,
+        has_router: bool,
     ) -> None:
         self._connections = connections
         self._topic = topic
@@ -62,6 +63,7 @@ class PartitionProducers:
         self._route = route
         self._is_named = is_named
         self._is_exclusive = is_exclusive
+        self._has_router = has_router
         self.all: tuple[PartitionProducer, ...] = ()
         """The producers by partition. A named producer may have some for draining partitions."""
         self.count = 0
@@ -173,6 +175,7 @@ class PartitionProducers:
         producer = self._make(self._topic.with_partition(number))
         assert isinstance(producer, PartitionProducer)
         producer.layout, producer._failures = layout, self.failures
+        producer.has_router = self._has_router
         producer._topic_partitions = layout.partitions if self._is_named else 0
         producer.on_settled, producer.on_outdated = self.progress.wake, self._on_outdated
         return producer

@@ -103,6 +103,7 @@ class PartitionedProducer(Closable, Generic[Content]):
             self._route_again,
             is_named=bool(producer_name),
             is_exclusive=routing.exclusive,
+            has_router=routing.router is not None,
         )
         self._watches = watches
         self._router = routing.router

@@ -1054,6 +1054,7 @@ class OpenProducer(_message.Message):
     KEEPS_PARTITION_FIELD_NUMBER: _builtins.int
     TOPIC_CREATED_MS_FIELD_NUMBER: _builtins.int
     SCHEMA_FIELD_NUMBER: _builtins.int
+    HAS_ROUTER_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     producer_name: _builtins.str
     """If empty, the broker assigns a name, and forgets it when the session ends."""
@@ -1072,6 +1073,8 @@ class OpenProducer(_message.Message):
     """The producer would use this partition after a shrink, too."""
     topic_created_ms: _builtins.int
     """When reconnecting with `layout`, the value from ProducerOpened."""
+    has_router: _builtins.bool
+    """The application chooses partitions, so no resize is automatic."""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -1098,10 +1101,11 @@ class OpenProducer(_message.Message):
         keeps_partition: _builtins.bool = ...,
         topic_created_ms: _builtins.int = ...,
         schema: Global___SchemaInfo | None = ...,
+        has_router: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["layout", b"layout", "schema", b"schema"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "keep_alive_ms", b"keep_alive_ms", "keeps_partition", b"keeps_partition", "layout", b"layout", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "schema", b"schema", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["access_mode", b"access_mode", "has_router", b"has_router", "keep_alive_ms", b"keep_alive_ms", "keeps_partition", b"keeps_partition", "layout", b"layout", "partitions", b"partitions", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "properties", b"properties", "relay", b"relay", "schema", b"schema", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from typer.testing import CliRunner
@@ -27,6 +28,7 @@ from magnetar.errors import (
 )
 from metadata.levels import AUTOMATIC_RESIZING
 from tenants.policies import TopicPolicies
+from tests.broker.access import guarded
 from tests.broker.cluster.balance.acquainted import acquainted
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
@@ -34,6 +36,7 @@ from tests.client.cli.resource_site import Site
 from tests.client.resizing.keyed import LIMITS, TOPIC, Cluster, consumed, partition, running_cluster
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
+from tests.tenants.shop import SALES
 
 POLICY = "auto_resize_partitions"
 AT_ONCE = BalanceLimits(
@@ -115,7 +118,6 @@ async def hot_topic(cluster: Cluster, partitions: int = 1, key: str = ""):
 
 async def test_a_hot_topic_grows_onto_other_brokers_and_shrinks_with_its_keys_in_order(cluster):
     traffic = await hot_topic(cluster)
-    consumer = await cluster.client.subscribe(TOPIC, "s")
     assert await balance(cluster) == 1
     await set_policy(cluster, "1-8")
 
@@ -125,6 +127,7 @@ async def test_a_hot_topic_grows_onto_other_brokers_and_shrinks_with_its_keys_in
     for node in cluster.nodes:
         node.broker.balancer._busy.measure = float
     assert await balance(cluster) == 3, "the subscription has not passed the resize"
+    consumer = await cluster.client.subscribe(TOPIC, "s")
     messages = await consumed(consumer, len(traffic.tickets))
 
     async def has_shrunk():
@@ -137,7 +140,7 @@ async def test_a_hot_topic_grows_onto_other_brokers_and_shrinks_with_its_keys_in
     assert (
         "orders was resized: its partitions went from 1 to 3, because orders-partition-0" in grown
     )
-    assert "takes 100% of the capacity of b" in grown and "from 3 to 1, because for " in shrunk
+    assert "% of the capacity of b" in grown and "from 3 to 1, because for " in shrunk
 
 
 async def test_two_leaders_cause_one_resize(cluster):
@@ -244,7 +247,12 @@ async def test_clients_that_would_not_follow_prevent_it_but_not_a_manual_resize(
     client = cluster.client
 
     async with await client.create_producer(partition(1)):
-        await refused(cluster, "producer .* chooses partitions itself")
+        await refused(cluster, "^producer '[^ ]*' chooses partitions itself")
+    await refused(cluster, "has used it within the last day")
+    await cluster.topics.unload(TOPIC)
+    async with await client.create_producer(TOPIC, message_router=lambda *_: 1):
+        await refused(cluster, "with its own router")
+    await cluster.topics.unload(TOPIC)
     async with await client.create_reader(partition(0)):
         await refused(cluster, "a reader, chooses partitions itself")
     await client.admin.subscriptions.create(partition(1), "single")
@@ -296,6 +304,82 @@ async def test_compaction_and_replication_prevent_it(cluster, policies, text):
     await refused(cluster, text)
 
 
+@pytest.mark.parametrize("policy", ["backlog_quota_bytes", "retention_bytes", "publish_rate_bytes"])
+async def test_a_limit_for_each_partition_prevents_only_a_shrink(cluster, policy):
+    await cluster.client.admin.policies.set({policy: 100_000}, namespace="public/default")
+    await create_resizable(cluster, 2, "s")
+
+    with pytest.raises(ResourceInUse, match=f"{policy} applies to each partition"):
+        await make(cluster, Size(2, 0), 1)
+    await make(cluster, Size(2, 0), 3)
+
+
+async def test_a_shrink_leaves_each_failover_consumer_a_partition(cluster):
+    await create_resizable(cluster, 4)
+    for _ in range(2):
+        await cluster.client.subscribe(TOPIC, "s", consumer_type=ConsumerType.Failover)
+
+    with pytest.raises(ResourceInUse, match="would get no partition"):
+        await make(cluster, Size(4, 0), 1)
+    await make(cluster, Size(4, 0), 2)
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.Exclusive, ConsumerType.Shared])
+async def test_a_consumer_that_waits_for_more_prevents_it_unless_it_has_no_order(cluster, kind):
+    await create_resizable(cluster, 1)
+    consumer = await cluster.client.subscribe(TOPIC, "s", consumer_type=kind)
+    await (await cluster.traffic()).send(1)
+    await consumer.receive(30_000)
+
+    if kind is ConsumerType.Shared:
+        await make(cluster, Size(1, 0), 2)
+    else:
+        await refused(cluster, "hold messages without acknowledging any")
+
+
+async def test_dead_letters_and_a_requested_compaction_prevent_it(cluster):
+    await create_resizable(cluster, 1, "redrive")
+    await refused(cluster, "it holds dead letters")
+    await (await cluster.traffic()).send()
+    await cluster.topics.compact(TOPIC)
+    owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
+    await eventually(lambda: owner.log.compacted_run)
+
+    await refused(cluster, "it is compacted")
+
+
+async def test_a_shrink_does_not_postpone_load_balancing(cluster, monkeypatch):
+    await cluster.create(2, "s")
+    await set_policy(cluster, "1-2")
+    move_topics = AsyncMock()
+    monkeypatch.setattr(cluster.nodes[0].broker.balancer.leader, "_move_topics", move_topics)
+
+    assert await balance(cluster) == 1
+    move_topics.assert_awaited_once()
+
+
+async def test_doctor_shows_a_topic_only_to_those_who_may_see_it(monkeypatch):
+    monkeypatch.setenv("CLUSTER_KEY", guarded.SECRET)
+    topic = f"{SALES}/short"
+    async with InProcessCluster() as machine, machine.broker("b1", access=guarded.access()) as node:
+        await guarded.prepare(node)
+
+        async def problems(role):
+            async with guarded.client(node, role) as client:
+                found = await client.admin.diagnose()
+            return [one.problem for one in found if one.code == "partitions_needed"]
+
+        async with guarded.client(node, "root") as root:
+            await root.admin.permissions.grant("alice", ["consume"], namespace=SALES)
+            await root.admin.topics.create(topic, 1)
+            await root.admin.policies.set({POLICY: "3-8"}, topic=topic)
+            await root.create_producer(f"{topic}-partition-0")
+
+            (problem,) = await eventually(lambda: problems("alice"))
+            assert "chooses partitions itself" in problem and "127.0.0.1" not in problem
+            assert not await problems("stranger")
+
+
 async def test_delayed_messages_prevent_it(cluster):
     await create_resizable(cluster, 1, "s")
     await (await cluster.traffic()).producer.send(b"", deliver_after=3_600)
@@ -323,7 +407,7 @@ async def test_doctor_says_what_prevents_a_growth_and_its_command_works(cluster)
     await hot_topic(cluster)
 
     off = await finding(cluster)
-    assert "orders-partition-0 takes 100%" in off.problem and off.problem.endswith("is off")
+    assert "orders-partition-0 takes" in off.problem and off.problem.endswith("is off")
     arguments = [*off.command.split()[1:], "--url", cluster.url]
     assert (await asyncio.to_thread(CliRunner().invoke, app, arguments)).exit_code == 0
     await set_policy(cluster, "1-3")

@@ -6,9 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from broker.cluster.balance.load import BusyMeter
 from broker.cluster.balance.resize_decision import (
     MAX_RESIZES,
     Resize,
@@ -153,6 +155,17 @@ def test_producers_that_use_one_partition_get_no_more_than_one_growth():
     model.keys = dict.fromkeys(together, 1 / len(together))
 
     assert model.run(1_000, lambda _: 3) == []
+
+
+def test_a_brokers_busy_share_is_that_of_the_last_window():
+    now_s = 0
+    clock = SimpleNamespace(monotonic_s=lambda: now_s)
+    meter = BusyMeter(lambda: 1.1 * min(now_s, 20), clock, window_s=10)
+    shares = {}
+    for now_s in range(0, 32, 2):
+        shares[now_s] = round(meter.measure(), 2)
+
+    assert [shares[at_s] for at_s in (0, 4, 20, 24, 30)] == [0, 0.44, 1, 0.66, 0]
 
 
 def test_short_bursts_resize_nothing():

@@ -62,14 +62,14 @@ async def test_requests_share_one_call_unless_the_owner_is_older(multiplexed, mo
         unary, calls = [], []
         call_on, start_call = connections.call_on, connections._start_call
         connections.call_on = lambda *given: unary.append(given[2]) or call_on(*given)
-        connections._start_call = lambda *given: calls.append(given[1]) or start_call(*given)
+        connections._start_call = lambda *given: calls.append(given[2]) or start_call(*given)
 
         for _ in range(20):
             await two.far.settle(await two.far.receive(max_messages=1))
 
         assert await two.backlog() == 0
         settles = sum(method.endswith("Settle") for method in unary)
-        streams = sum("Lookup" not in method for method in calls)
+        streams = sum("lookup" not in begin.__qualname__ for begin in calls)
         assert (streams, settles) == ((1, 0) if multiplexed else (0, 20))
 
 
