@@ -174,8 +174,11 @@ async def _ask_to_delete(call: Call) -> Question:
 
 
 async def _delete(call: Call) -> Done:
+    lost = ""
+    with suppress(MagnetarError):
+        lost = f" This gave up its lag of {counted((await _details(call)).lag, 'message')}."
     await call.administration.groups.delete(call.namespace, _name(call))
-    return Done(url("groups"), f"Deleted the group {_name(call)}.")
+    return Done(url("groups"), f"Deleted the group {_name(call)}.{lost}")
 
 
 PAGES: Final = (

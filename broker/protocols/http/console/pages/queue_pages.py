@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import fields, replace
 from functools import partial
 from operator import attrgetter
@@ -32,6 +33,7 @@ from broker.service.doctor.findings import counted
 from magnetar.admin.codec import table_of
 from magnetar.admin.exchange_values import QueueInfo, QueueStats
 from magnetar.admin.inspection_values import Finding
+from magnetar.errors import MagnetarError
 
 CONSUMER_ROWS: Final = 20
 
@@ -172,10 +174,14 @@ async def _ask_to_delete(call: Call) -> Question:
 
 async def _delete(call: Call) -> Done:
     name = call.verbatim("name")
+    notice = f"Deleted the queue {name}."
+    with suppress(MagnetarError):  # the deletion itself leaves out what consumers hold
+        stats = await call.administration.queue_view.stats(call.namespace, name)
+        notice += f" This discarded {counted(stats.messages + stats.unacknowledged, 'message')}."
     await call.administration.exchanges.delete_queue(
         call.namespace, name, if_unused=False, if_empty=False
     )
-    return Done(url("queues", namespace=call.namespace), f"Deleted the queue {name}.")
+    return Done(url("queues", namespace=call.namespace), notice)
 
 
 PAGES: Final = (

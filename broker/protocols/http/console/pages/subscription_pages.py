@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from broker.access.context import acting_as
 from broker.access.rules import STATS
-from broker.api.requests import SYSTEM
 from broker.api.transactions import id_named_in
 from broker.protocols.http.console.formats import parse_time
 from broker.protocols.http.console.listing import Listing
@@ -25,14 +24,13 @@ from broker.protocols.http.console.page import (
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
 from broker.service.administration.backlogs import COLUMNS
-from broker.service.administration.search.values import SearchQuery
 from broker.service.doctor.findings import Code, counted
 from magnetar.admin.backlog_values import SubscriptionBacklog
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.admin.topic_values import SubscriptionStats, Where
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, MagnetarError
 
 
 async def _stats(call: Call) -> SubscriptionStats:
@@ -89,29 +87,46 @@ def _position(call: Call) -> Where:
     raise InvalidArgument("enter the time to reset to, such as 30m or 2026-01-31 09:30")
 
 
+def _backlog(stats: SubscriptionStats) -> int:
+    """Return the backlog, which for a broadcast group is the sum of its members'."""
+    return sum(one.backlog_messages for one in stats.members or (stats,))
+
+
+async def _effect_of_reset(call: Call, where: Where) -> str:
+    """A reset can both discard old messages and repeat newer ones, so it has two numbers."""
+    try:
+        found = await call.administration.topics.subscriptions.preview_discard(
+            call.topic, call.resource.subscription, seek_to=where
+        )
+    except MagnetarError:  # an older broker cannot count, and a reset may cure a damaged topic
+        most = 0 if where is InitialPosition.Earliest else _backlog(await _stats(call))
+        return (
+            f"{'Up to ' * bool(most)}{counted(most, 'message')} will never be delivered, and"
+            " consumers may get others again."
+        )
+    return (
+        f"{counted(found.skipped_messages, 'message')} will never be delivered, and consumers get"
+        f" {counted(found.repeated_messages, 'message')} again."
+    )
+
+
 async def _ask_to_reset(call: Call) -> Question:
     where, stats = _position(call), await _stats(call)
-    before, after = stats.backlog_messages, 0
-    if where is not InitialPosition.Latest:
-        query = SearchQuery(since_ms=where if isinstance(where, int) else 0, delayed=False)
-        with acting_as(SYSTEM):  # a role that may seek may not be allowed to search
-            after = await call.administration.search.count(call.topic, query)
-    effect = (
-        f"At least {counted(before - after, 'message')} will never be delivered."
-        if before > after
-        else f"Consumers get at least {counted(after - before, 'message')} again."
-    )
+    backlog = counted(_backlog(stats), "message")
     return Question(
         f"Reset {stats.name}?",
-        f"Its backlog changes from {before:,} to {counted(after, 'message')}. {effect}",
+        f"Its backlog is {backlog}. {await _effect_of_reset(call, where)}",
         "Reset",
     )
 
 
 async def _reset(call: Call) -> Done:
-    name = call.resource.subscription
-    await call.administration.topics.subscriptions.seek(call.topic, name, _position(call))
-    return Done(_page(call), f"Reset {name}.")
+    name, where = call.resource.subscription, _position(call)
+    effect = ""
+    with suppress(MagnetarError):
+        effect = f" {await _effect_of_reset(call, where)}"
+    await call.administration.topics.subscriptions.seek(call.topic, name, where)
+    return Done(_page(call), f"Reset {name}.{effect}")
 
 
 async def _ask_to_skip(call: Call) -> Question:
@@ -143,16 +158,18 @@ async def _ask_to_delete(call: Call) -> Question:
     consumers = counted(len({one.name for one in stats.consumers}), "consumer")
     return Question(
         f"Delete the subscription {stats.name}?",
-        f"This gives up its backlog of {counted(stats.backlog_messages, 'message')}, and"
+        f"This gives up its backlog of {counted(_backlog(stats), 'message')}, and"
         f" disconnects {consumers}. It cannot be undone.",
         "Delete subscription",
     )
 
 
 async def _delete(call: Call) -> Done:
-    name = call.resource.subscription
+    name, lost = call.resource.subscription, ""
+    with suppress(MagnetarError):
+        lost = f" This discarded {counted(_backlog(await _stats(call)), 'message')}."
     await call.administration.topics.subscriptions.delete(call.topic, name, force=True)
-    return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}.")
+    return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}.{lost}")
 
 
 PAGES: Final = (

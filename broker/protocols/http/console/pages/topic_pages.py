@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
@@ -31,6 +32,7 @@ from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.backlog_rows import backlog_rows
 from magnetar.admin.connection_values import ClientInfo
 from magnetar.admin.topic_values import ConsumerStats, LedgerSpace, TopicStats
+from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
 from metadata.brokers import KAFKA
 from metadata.ledgers import LedgerMetadata, LedgerState
@@ -265,11 +267,16 @@ async def _offload(call: Call) -> Done:
     return Done(url("topic", topic=call.topic), f"Started to offload {short_name(call.topic)}.")
 
 
-async def _ask_to_delete(call: Call) -> Question:
-    stats = await call.administration.topics.topics.stats(call.topic)
+def _stored(stats: TopicStats) -> str:
     stored = counted(stats.messages, "message") if stats.messages >= 0 else "all its messages"
     if stats.scheduled_messages:
         stored += f", {counted(stats.scheduled_messages, 'delayed message')}"
+    return stored
+
+
+async def _ask_to_delete(call: Call) -> Question:
+    stats = await call.administration.topics.topics.stats(call.topic)
+    stored = _stored(stats)
     return Question(
         f"Delete {short_name(call.topic)}?",
         f"This deletes {stored} and {counted(len(backlog_rows(stats)), 'subscription')}, and"
@@ -279,8 +286,11 @@ async def _ask_to_delete(call: Call) -> Question:
 
 
 async def _delete(call: Call) -> Done:
-    await call.administration.topics.topics.delete(call.topic, force=True)
-    return Done(url("namespace", namespace=call.namespace), f"Deleted {short_name(call.topic)}.")
+    topics, notice = call.administration.topics.topics, f"Deleted {short_name(call.topic)}."
+    with suppress(MagnetarError):
+        notice += f" This discarded {_stored(await topics.stats(call.topic))}."
+    await topics.delete(call.topic, force=True)
+    return Done(url("namespace", namespace=call.namespace), notice)
 
 
 PAGES: Final = (

@@ -75,6 +75,7 @@ async def test_a_group_is_found_reset_and_deleted(
     await user.press("Delete group")
     await user.sees("gives up its lag of 11 messages", DIALOG)
     await user.press("Delete group", DIALOG)
+    await user.sees("This gave up its lag of 11 messages.")
     await user.sees("There is no group.")
     assert not (await world.client.admin.groups.list()).groups
 

@@ -356,7 +356,7 @@ async def test_a_message_is_published_with_its_key_and_properties(
         ("skip", {"messages": "2"}, "2 messages will never be delivered", 1),
         ("skip", {"messages": "9"}, "3 messages will never be delivered", 0),
         ("reset", {"to": "latest"}, "3 messages will never be delivered", 0),
-        ("reset", {"to": "earliest"}, "from 3 to 5 messages", 5),
+        ("reset", {"to": "earliest"}, "0 messages will never be delivered", 5),
         ("reset", {"to": "time", "time": "1h"}, "2 messages again", 5),
     ],
 )
@@ -392,7 +392,9 @@ async def test_everything_is_deleted_only_after_a_confirmation(world: World, roo
         question = await root.submit(await root.get(name, **names_of(topic)), f"delete-{name}")
         assert warning in question.text
         assert (await root.get(name, **names_of(topic))).status == 200
-        assert "Deleted" in (await root.confirm(question)).text
+        done = (await root.confirm(question)).text
+        assert "Deleted" in done
+        assert ("This discarded 3 messages." in done) == (name in ("subscription", "topic"))
         assert (await root.get(name, **names_of(topic))).status == 404
     assert tenant_of(topic) not in await admin.tenants.list()
 

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from contextlib import closing
+from datetime import UTC, datetime
 
 import pytest
 from confluent_kafka import Consumer
@@ -11,14 +14,18 @@ from broker.protocols.http.console.charts import charts_of
 from broker.protocols.http.console.pages.reason_groups import grouped
 from broker.service.administration import backlogs
 from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.routed_subscriptions import RoutedSubscriptions
 from broker.service.monitoring.history import BrokerSample, sum_of_brokers
 from broker.service.monitoring.lags import groups_of
 from broker.topic.lag_meter import LagTotals
 from magnetar import ConsumerType
 from magnetar.admin.pages import PageRequest
+from magnetar.errors import NotSupported
 from tests.broker.protocols.http.console.kafka_groups import commit, orders, settings
 from tests.broker.protocols.http.console.protocol_clients import channel_of
+from tests.broker.protocols.http.console.user import User
 from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_of, tenant_of
+from tests.programs import needs
 from tests.support.waiting import eventually
 
 SLOW_RETRY = {"consumer_type": ConsumerType.Shared, "negative_ack_redelivery_delay_ms": 3_600_000}
@@ -217,3 +224,87 @@ async def test_reasons_that_differ_in_ids_are_one_group_to_redrive(world: World)
 
 def test_reasons_stay_apart_if_their_pattern_would_match_another() -> None:
     assert [one.text for one in grouped(["no 1", "no 2", "no disk"])] == ["no 1", "no 2", "no disk"]
+
+
+async def test_a_reset_that_repeats_messages_also_counts_those_it_discards(world: World) -> None:
+    topic, admin = await world.topic(), world.client.admin
+    await admin.subscriptions.create(topic, "keeper")
+    await world.publish(topic, "failing")
+    await asyncio.sleep(0.02)
+    between = datetime.now(UTC).isoformat(timespec="milliseconds")
+    await asyncio.sleep(0.02)
+    await world.publish(topic, *"abc")
+    async with await world.client.subscribe(topic, "billing", **SLOW_RETRY) as consumer:
+        for message in [await consumer.receive(WAIT_MS) for _ in range(4)][1:]:
+            await consumer.acknowledge(message)
+
+    async with world.visitor("root") as visitor:
+        page = await visitor.get("subscription", topic=topic, subscription="billing")
+        question = await visitor.submit(page, "reset", to="time", time=between)
+        for shown in (question, await visitor.confirm(question)):
+            assert "1 message will never be delivered, and consumers get 3 messages" in shown.text
+    assert await world.backlog(topic) == 3
+
+
+async def test_a_reset_that_cannot_be_counted_has_an_upper_bound(world: World, monkeypatch) -> None:
+    async def unknown(*_, **__):
+        raise NotSupported("an older broker")
+
+    monkeypatch.setattr(RoutedSubscriptions, "preview_discard", unknown)
+    topic = await world.topic()
+    await world.publish(topic, *"abc")
+    async with world.visitor("root") as visitor:
+        page = await visitor.get("subscription", topic=topic, subscription="billing")
+        question = await visitor.submit(page, "reset", to="latest")
+        assert "Up to 3 messages will never be delivered" in question.text
+        await visitor.confirm(question)
+    assert await world.backlog(topic) == 0
+
+
+async def test_the_deletion_of_a_broadcast_group_counts_every_member(world: World) -> None:
+    topic = await world.topic()
+    for member in "ab":
+        await world.client.subscribe(
+            topic, "caches", consumer_type=ConsumerType.Broadcast, consumer_name=member
+        )
+    await world.publish(topic, *"abc")
+    async with world.visitor("root") as visitor:
+        page = await visitor.get("subscription", topic=topic, subscription="caches")
+        question = await visitor.submit(page, "delete-subscription")
+        assert "backlog of 6 messages" in question.text
+        assert "This discarded 6 messages." in (await visitor.confirm(question)).text
+
+
+async def test_failing_messages_link_to_the_policy_that_limits_them(world: World) -> None:
+    topic = await world.topic()
+    await world.publish(topic, "a")
+    async with (
+        await world.client.subscribe(topic, "billing", **SLOW_RETRY) as consumer,
+        world.visitor("root") as visitor,
+    ):
+        consumer.negative_acknowledge(await consumer.receive(WAIT_MS))
+        page = await visitor.until(
+            "Open the policies", "subscription", topic=topic, subscription="billing"
+        )
+        [link] = [one for one in page.links if one.startswith("policies?") and "filter" in one]
+        form = (await visitor.get(link)).text
+    assert "dead_letter_policies" in form and "retention_minutes" not in form
+
+
+@needs("chromedriver")
+async def test_the_meters_of_the_cores_are_aligned(world: World, user: User) -> None:
+    for node, share in zip(world.nodes, (1, 0.05), strict=True):
+        history = node.broker.history
+        history._cpu_s = lambda share=share: share * time.monotonic()
+        await history.sample()
+        await asyncio.sleep(0.1)
+        await history.sample()
+
+    await user.sign_in(world, "root", "servers")
+
+    meters = await user.browser.run(
+        "return [...document.querySelectorAll('td.number progress')]"
+        ".map(one => [one.parentNode.innerText.length, one.getBoundingClientRect().left])"
+    )
+    lengths, edges = zip(*meters, strict=True)
+    assert len({*lengths}) == 2 and len({*edges}) == 1

@@ -72,7 +72,7 @@ async def test_a_queue_is_created_watched_purged_and_deleted(all_ports: World, u
         await user.press("Delete queue")
         await user.sees("2 messages and 0 bindings, and cancels 1 consumer", DIALOG)
         await user.press("Delete queue", DIALOG)
-        await user.sees("Deleted the queue jobs.")
+        await user.sees("Deleted the queue jobs. This discarded 2 messages.")
     assert await queues.list(namespace=space) == ()
 
 
