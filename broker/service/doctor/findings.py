@@ -19,7 +19,7 @@ LAGGING_S: Final = 60
 """The age from which a backlog counts as a lag."""
 ACKNOWLEDGE: Final = (
     "see which messages they hold, and make them acknowledge or reject each one, also after an"
-    " error; a restart delivers the same messages again"
+    " error; if they hang, restart them, which delivers the same messages again"
 )
 """The remedy for consumers that do not acknowledge."""
 DEFAULT_PREFIX: Final = "persistent://public/default/"

@@ -246,6 +246,8 @@ def _as_queue(found: Finding, namespace: str, queue: Queue) -> Finding:
         remedy = "fix the consumer, or let it reject the message without requeueing it"
         found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
     elif found.code in _BACKLOG_EFFECTS:
-        found = replace(found, command=_command("get", namespace, queue))
+        # A queue's user does not know the commands of subscriptions.
+        remedy = ACKNOWLEDGE if found.remedy.startswith(ACKNOWLEDGE) else found.remedy
+        found = replace(found, remedy=remedy, command=_command("get", namespace, queue))
     subject = found.subject or Subject(QUEUE, namespace, queue.name)
     return replace(found, problem=problem, subscription="", subject=subject)

@@ -251,7 +251,7 @@ class _Rules:
         return self._finding(
             Code.NOT_ACKNOWLEDGING,
             f"waits for acknowledgements: {text}",
-            ACKNOWLEDGE,
+            f"{ACKNOWLEDGE}; `{self._command('peek')}` shows the oldest one",
             self._command("stats"),
             from_s,
         )

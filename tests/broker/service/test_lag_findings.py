@@ -129,3 +129,10 @@ def test_a_quota_policy_is_suggested_only_if_it_is_not_set(policy, verb):
     quota = QuotaStats(0, 9, 0, -1, policy, "", "", 1)
 
     assert finding(TopicStats(TOPIC, dropped_messages=1, quota=quota)).command.split()[3] == verb
+
+
+def test_the_advice_for_a_stuck_consumer_names_a_cure_and_shows_the_message():
+    remedy = finding(CASES["stopped"][0]).remedy
+
+    assert "restart them" in remedy
+    assert "`magnetar admin subscriptions peek orders billing`" in remedy
