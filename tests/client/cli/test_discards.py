@@ -10,8 +10,9 @@ import pytest
 from magnetar import ConsumerType, InitialPosition
 from magnetar.admin import sync
 from magnetar.admin.backlog_values import DiscardPreview
+from magnetar.admin.topic_values import GroupStats, TopicStats
 from magnetar.cli.admin import policy_discards
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported, RequestFailed
 from magnetar.sync import Client
 from tests.client.cli.admin_shell import shell
 from tests.client.cli.terminal import terminal
@@ -257,6 +258,30 @@ def test_topics_beyond_the_limit_are_named_without_a_count(orders, shell, monkey
 
     assert "an unknown number of messages" in done.stderr
     assert "orders (not counted)" in done.stderr
+
+
+def test_a_policy_whose_check_fails_still_waits(orders, shell, terminal, monkeypatch):
+    async def fail(*_):
+        raise RequestFailed("the metadata store does not respond")
+
+    monkeypatch.setattr(policy_discards, "plan_document", fail)
+
+    done = shell.run("policies set message_ttl_ms=1h")
+
+    assert done.exit_code == 130
+    assert "an unknown number of messages (the check failed: the metadata store" in done.stderr
+
+
+def test_the_backlog_at_risk_includes_that_of_kafkas_groups(orders, shell, monkeypatch):
+    async def with_group(_, topics, __):
+        groups = (GroupStats("analytics", 7),)
+        return {name: TopicStats(name, messages=10, groups=groups) for name in topics}
+
+    monkeypatch.setattr(policy_discards, "_stats_of", with_group)
+
+    done = shell.run("policies set message_ttl_ms=1h --topic orders")
+
+    assert "orders (10 messages, backlog 7)" in done.stderr
 
 
 def test_the_default_list_of_topics_names_other_namespaces(client, shell):

@@ -18,7 +18,7 @@ from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, store
 from magnetar.cli.printing import counted
 from magnetar.cli.resources.requests import plan_document
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import MagnetarError
+from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.topic import TopicName
 
 MAX_COUNTED_TOPICS: Final = 100
@@ -54,10 +54,12 @@ async def at_risk_of_policies(
             plan = await plan_document(transport_of(admin), _document(changes, namespace, topic))
     except TimeoutError:
         return AtRisk(Count(None, problem=f"the check took more than {limit_s:.0f} s"), ())
+    except (InvalidArgument, Unauthorized):
+        return AtRisk(Count(0), ())  # the change itself reports these errors
     except MagnetarError as error:
         if is_unreachable(error):
             raise
-        return AtRisk(Count(0), ())  # the change itself reports its errors
+        return AtRisk(Count(None, problem=f"the check failed: {error}"), ())
     return await at_risk(admin, [remark.text for remark in plan.discards], yes=yes)
 
 
@@ -101,7 +103,7 @@ async def at_risk(admin: Admin, discards: Sequence[str], *, yes: bool) -> AtRisk
         if (messages := stored.get(name)) is None:
             others.append(f"topic {name} (not counted): {why}")
         elif messages:
-            backlog = max(map(backlog_of, stats[name].subscriptions), default=0)
+            backlog = _largest_backlog(stats[name])
             details.append(
                 f"topic {name} ({counted(messages, 'message')}, backlog {backlog}): {why}"
             )
@@ -110,6 +112,11 @@ async def at_risk(admin: Admin, discards: Sequence[str], *, yes: bool) -> AtRisk
         return AtRisk(Count(total, "up to" if total else ""), details)
     problem = f"up to {total} in the topics that were counted" if total else ""
     return AtRisk(Count(None, problem=problem), details + others)
+
+
+def _largest_backlog(stats: TopicStats) -> int:
+    of_groups = (group.backlog_messages for group in stats.groups)
+    return max((*map(backlog_of, stats.subscriptions), *of_groups), default=0)
 
 
 async def _stats_of(admin: Admin, topics: Sequence[str], limit_s: float) -> dict[str, TopicStats]:

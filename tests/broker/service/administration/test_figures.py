@@ -84,7 +84,8 @@ async def test_commands_show_the_lag_and_leave_the_columns_of_scripts_alone():
         assert "not shrinking" not in (await run("subscriptions backlogs")).stdout
         for words in ("topics stats t", "subscriptions stats t billing"):
             result = await run(words)
-            assert "acknowledged/s 0.0" in result.stderr and "shrinking" not in result.stdout
+            assert "acknowledged/s 0.0, failed/s 0.0, not shrinking" in result.stderr
+            assert "shrinking" not in result.stdout
 
 
 async def test_storage_includes_delayed_messages_also_while_unloaded():
