@@ -107,6 +107,7 @@ async def roll_out_dead_letter_policy(world: World, subscription: Subscription) 
     await world.admin.policies.set({"dead_letter_policies": rule}, topic=topic)
     await require_eventually(applies, f"{rule} applies to {topic}")
     await world.join(subscription.topic, subscription.name, options)
+    world.model.set_options(subscription, options)
     if world.chance(0.5):
         world.note("all reconnect")
         await world.admin.topics.unload(topic)

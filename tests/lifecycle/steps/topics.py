@@ -100,7 +100,7 @@ async def resize_automatically(world: World, topic: Topic) -> None:
     resizes = after.layout_epoch - before.layout_epoch
     world.note("by the policy" if resizes else "by hand")
     require(resizes <= 1, MANUAL, f"{topic} was resized {resizes} times")
-    is_forbidden = world.standby or topic.delayed or topic.compacted_keys
+    is_forbidden = world.replicating or topic.delayed or topic.compacted_keys
     require(not (resizes and is_forbidden), MANUAL, f"{topic} was resized despite an obstacle")
     await once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
     await _note_resize(world, topic, partitions)
