@@ -35,6 +35,18 @@ async def test_metrics_can_be_reserved_for_a_role(made, roles, status) -> None:
             assert found == [200, 200, status, status]
 
 
+@pytest.mark.parametrize("roles", [(), ("prometheus",)])
+async def test_only_reserved_metrics_name_subscriptions(made, roles) -> None:
+    async with made.broker("b1", access=access(metrics_roles=roles)) as node:
+        await prepare(node)
+        async with client(node, "root") as root:
+            await root.subscribe(ORDERS, "secret-project")
+
+            metrics = await get(node, "/metrics", bearer("root"))
+
+        assert ("secret-project" in str(metrics)) == bool(roles)
+
+
 async def test_protected_limits_are_for_superusers(made) -> None:
     async with (
         made.broker("b1", access=access(protect_limits=True)) as node,
