@@ -36,6 +36,7 @@ QUIET_PAUSE_S: Final = 2.0
 SAMPLE_S: Final = 5
 MEASURED_SAMPLES: Final = 3
 STEP_LIMIT_S: Final = 300
+COLOURS: Final = ("#f3f4f6", "#ede9fe")
 WIDTH: Final = 720
 PLOT_WIDTH: Final = 600
 PLOT_HEIGHT: Final = 180
@@ -220,11 +221,11 @@ def chart(result: dict[str, Any]) -> str:
         if before.get("partitions") != one["partitions"]
     ]
     starts = [0, *((one["at_s"] - SAMPLE_S) * x_scale for one in changes[1:]), PLOT_WIDTH]
-    for one, left, right in zip(changes, starts, starts[1:], strict=False):
+    for one, left, right, colour in zip(changes, starts, starts[1:], cycle(COLOURS), strict=False):
         count = one["partitions"]
         lines += [
             f'<rect x="{left:.0f}" y="30" width="{right - left:.0f}" height="{AXIS_Y - 30}"'
-            f' fill="{"#ede9fe" if count > 1 else "#f3f4f6"}"/>',
+            f' fill="{colour}"/>',
             f'<text x="{(left + right) / 2:.0f}" y="46" text-anchor="middle">{count}'
             f" partition{'s' * (count > 1)}</text>",
         ]

@@ -44,7 +44,7 @@ def test_a_trace_and_a_diagnosis_show_hostile_names_as_text(url):
     assert "key" in traced
     assert "\x1b" not in traced
     assert json.loads(run(url, "trace", "traced", str(sent), "--json").stdout)["state"] == "stored"
-    assert "delete traced 'billing; rm $x'" in run(url, "doctor", "traced").stdout
+    assert "stats traced 'billing; rm $x'" in run(url, "doctor", "traced").stdout
 
 
 @pytest.mark.extended

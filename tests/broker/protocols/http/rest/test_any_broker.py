@@ -33,7 +33,7 @@ def without_rates(value: Any) -> Any:
     """Rates, the only fractions, change from one moment to the next."""
     if isinstance(value, dict):
         return {key: without_rates(one) for key, one in value.items() if not isinstance(one, float)}
-    return value
+    return [*map(without_rates, value)] if isinstance(value, list) else value
 
 
 @pytest.mark.extended
