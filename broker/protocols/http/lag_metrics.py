@@ -13,10 +13,11 @@ from prometheus_client.core import Metric
 from broker.protocols.http.topic_metrics import Labels, subscription_label
 from broker.service.monitoring import lags
 from broker.service.monitoring.lags import Consuming
-from broker.settings import AccessControlMode, BrokerSettings, MetricLimits
+from broker.settings import BrokerSettings, MetricLimits
 from broker.topic.retention.holds import SUBSCRIPTION
 from broker.topic.topic import Topic
 from magnetar.dead_letter import REDRIVE
+from magnetar.enums import AccessControlMode
 from metadata.unloaded_state import UnloadedState
 from serverlib.metric_table import ITEMS_PER_PAUSE, PAUSE, MetricTable, Value
 
