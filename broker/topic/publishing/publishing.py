@@ -16,7 +16,6 @@ from broker.api.requests import (
 )
 from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.settings import BrokerLimits
-from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
 from broker.topic.publishing.backpressure import Backpressure
@@ -390,9 +389,7 @@ class Publishing:
         `exclusive_return_s`.
         """
         self.host.touch()
-        if session.has_router or (
-            session.layout is None and not is_forwarding(session.producer_name)
-        ):
+        if session.has_router or (session.layout is None and not session.may_send_dead_letters):
             self.own_routing_ended_ms = self._clock.wall_ms()
         self._decisions.drop_held(session)
         self.throttle.leave(session)
