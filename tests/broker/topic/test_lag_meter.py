@@ -41,8 +41,10 @@ def test_the_sum_of_partitions_has_its_own_forecast():
     assert sum_of_lags([*parts, None]) is None
 
 
-def test_the_messages_that_the_reset_of_a_group_skips_are_not_committed():
+def test_a_commit_with_a_new_time_of_reset_counts_no_messages():
     log = SimpleNamespace(end_ordinal=100, messages_between=lambda first, end: end - first)
+    log.offsets = SimpleNamespace(start=0)
+    log.deleted_below = 0
     rates, before = CommitRates(log, SetClock()), None
     for offset, reset_ms in ((5, 0), (8, 0), (90, 7), (92, 7)):
         rates.count(before, before := GroupPositioned("g", offset, 1, reset_ms))
