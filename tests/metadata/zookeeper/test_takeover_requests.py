@@ -59,5 +59,5 @@ async def test_the_requests_per_topic(zookeeper, tmp_path, monkeypatch):
         await cluster.kill(owner)
         await asyncio.gather(*(one.send(b"again") for one in producers))
 
-        assert 3 <= len(reads) / TOPICS <= 8.5
+        assert 3.5 <= len(reads) / TOPICS <= 7
         assert requests.total() / TOPICS <= 15, requests
