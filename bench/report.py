@@ -13,6 +13,7 @@ from typing import Any
 
 from bench.percentiles import Figures, medians
 from bench.rows import Row, Target
+from magnetar import __version__
 
 PACKAGES = ("grpcio", "protobuf", "uvloop", "rocksdict", "crc32c", "kazoo")
 
@@ -50,6 +51,7 @@ def machine() -> dict[str, Any]:
         except PackageNotFoundError:
             versions[package] = "unknown"
     return {
+        "release": __version__,
         "measured": datetime.now(UTC).isoformat(timespec="minutes"),
         "cores": os.cpu_count(),
         "load_before": round(os.getloadavg()[0], 2),

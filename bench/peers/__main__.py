@@ -19,6 +19,7 @@ from bench.peers.clients import java
 from bench.peers.measure import Measured, measure
 from bench.peers.servers import System, kafka, magnetar, pulsar, rabbitmq
 from bench.peers.workloads import WORKLOADS, Workload
+from bench.report import machine
 from server.local.commands import ROOT
 from server.local.processes import ProcessFailed
 
@@ -157,6 +158,8 @@ def start_systems(stack: ExitStack, folder: Path, arguments: argparse.Namespace)
 
 def main() -> int:
     arguments = _arguments()
+    # Starting the servers raises the load, so it is read before.
+    about = machine() | {"seconds": arguments.seconds}
     with tempfile.TemporaryDirectory(prefix="magnetar-peers-") as name, ExitStack() as stack:
         folder = Path(name)
         clients = None
@@ -168,7 +171,7 @@ def main() -> int:
             systems = start_systems(stack, folder, arguments)
             if any(system.client in java.ARTIFACTS for system in systems):
                 clients = stack.enter_context(java.running(folder))
-            results = report.new_results(systems, arguments.seconds)
+            results = report.new_results(systems, about)
             workloads = [WORKLOADS[name] for name in arguments.workloads]
             for system in systems:
                 if system.needs_warm_up and not arguments.cold:

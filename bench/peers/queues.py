@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple
 
 from bench.peers.clients.rabbitmq import PERSISTENT, connect, open_channel, result_of
 from bench.peers.servers import rabbitmq, start_server, wait_for_port
+from bench.report import machine
 from server.local.commands import ROOT
 from server.local.ports import LOOPBACK, free_port
 
@@ -154,12 +155,12 @@ async def run_rounds(systems: Sequence[System], rounds: int, messages: int, job_
 
 
 def summary(runs: Runs) -> list[str]:
-    """Return a line per row and queue type. Its ratio is the median of those of the rounds."""
+    """Return a line per row and queue type. Its ratio is that of the two medians."""
     lines = []
     for row, by_system in runs.items():
         ours = by_system[MAGNETAR]
         for name in sorted(by_system.keys() - {MAGNETAR}, reverse=True):
-            ratio = median(x / y for x, y in zip(ours, by_system[name], strict=True))
+            ratio = median(ours) / median(by_system[name])
             is_met = ratio <= MAX_JOBS_RATIO if row == "jobs_s" else ratio >= 1
             lines.append(
                 f"{row}: {MAGNETAR} {median(ours):,.1f}; {name} {median(by_system[name]):,.1f};"
@@ -184,6 +185,7 @@ def main() -> None:
     results = ROOT / "bench" / "results" / "beside_rabbitmq.json"
     parser.add_argument("--output", type=Path, default=results, help="file for the runs")
     given = parser.parse_args()
+    about = machine() | {"quorums": "one copy"}
     url = f"amqp://{LOOPBACK}:{{}}/?heartbeat=0".format
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="magnetar-peers-")))
@@ -195,7 +197,7 @@ def main() -> None:
             System(CLASSIC, theirs, "classic"),
         ]
         runs = asyncio.run(run_rounds(systems, given.rounds, given.messages, given.job_seconds))
-    given.output.write_text(json.dumps(runs, indent=1) + "\n")
+    given.output.write_text(json.dumps({"about": about, "runs": runs}, indent=1) + "\n")
     print(*summary(runs), sep="\n")
 
 

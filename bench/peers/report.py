@@ -16,7 +16,6 @@ from bench.peers.bottleneck import limit_of
 from bench.peers.servers import System
 from bench.peers.workloads import WORKLOADS
 from bench.percentiles import latencies_ms
-from bench.report import machine
 
 Results = dict[str, Any]
 
@@ -37,9 +36,9 @@ LATENCIES: Final = {
 ABSENT: Final = "–"
 
 
-def new_results(systems: Sequence[System], seconds: float) -> Results:
+def new_results(systems: Sequence[System], about: dict[str, Any]) -> Results:
     return {
-        "about": machine() | {"seconds": seconds},
+        "about": about,
         "systems": {
             system.name: {"version": system.version, "client": system.client} for system in systems
         },
@@ -66,11 +65,12 @@ def by_round(results: Results, workload: str, system: str, figure: str) -> dict[
 
 
 def ratio(results: Results, workload: str, system: str, other: str, figure: str) -> float | None:
-    """Return the median, over the rounds, of a system's figure divided by the other's."""
-    ours = by_round(results, workload, system, figure)
-    theirs = by_round(results, workload, other, figure)
-    ratios = [value / theirs[number] for number, value in ours.items() if theirs.get(number)]
-    return median(ratios) if ratios else None
+    """Return a system's median divided by the other's, so that it agrees with the two figures."""
+    ours = by_round(results, workload, system, figure).values()
+    theirs = by_round(results, workload, other, figure).values()
+    if not (ours and theirs and median(theirs)):
+        return None
+    return median(ours) / median(theirs)
 
 
 def _number(value: float) -> str:
