@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from magnetar.authentication import VARIABLES
 from server.garbage_collection import YOUNG_OBJECTS
 
-pytest_plugins = ["tests.programs", "tests.s3_server"]
+pytest_plugins = ["tests.programs", "tests.s3_server", "tests.support.late_accept"]
 
 # pytest explains a failed assertion only in test files, in conftest.py and in these modules.
 pytest.register_assert_rewrite(

@@ -318,6 +318,7 @@ class TcpListener:
     async def close(self) -> None:
         """Stop listening, and close every accepted link."""
         self._server.close()
+        await asyncio.sleep(0)  # the newest links add themselves
         for link in list(self._links):
             link.abort()
         await asyncio.sleep(0)

@@ -115,7 +115,7 @@ class LongLink:
                     await relay(client, server, there, back)
 
         def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            if self._is_cut:
+            if self._is_cut or not listener.is_serving():
                 writer.close()
                 return
             connection = asyncio.create_task(serve((reader, writer)))

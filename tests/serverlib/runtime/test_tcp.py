@@ -8,6 +8,7 @@ import socket
 import struct
 
 import pytest
+import uvloop
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -212,3 +213,22 @@ async def test_the_kernel_probes_silent_links() -> None:
         assert endpoint.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE) == 1
     link.close()
     await listener.close()
+
+
+@pytest.mark.parametrize("iterations", range(6))
+@pytest.mark.parametrize("new_loop", [asyncio.SelectorEventLoop, uvloop.new_event_loop])
+def test_a_connection_that_arrives_while_the_listener_closes_is_closed(new_loop, iterations):
+    async def connect_and_close() -> socket.socket:
+        listener = await TcpNetwork().listen(HOST, Peer().accept)
+        client = socket.create_connection((HOST.host, listener.address.port))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await listener.close()
+        return client
+
+    with asyncio.Runner(loop_factory=new_loop) as runner:
+        client = runner.run(connect_and_close())
+
+    with client, contextlib.suppress(ConnectionResetError):
+        client.settimeout(5)
+        assert client.recv(1) == b""
