@@ -97,14 +97,14 @@ def results_of(rates: dict[tuple[str, str], list]) -> dict:
     return {"systems": systems, "latencies": [], "runs": runs}
 
 
-def test_a_ratio_is_the_median_of_the_rounds_in_which_both_systems_ran(tmp_path):
+def test_a_ratio_agrees_with_the_medians_beside_it(tmp_path):
     results = results_of(
         {("Ours", "kafka"): [100, 400, 300, 500], ("Theirs", "kafka"): [200, 100, 100, None]}
     )
 
     report.write(tmp_path / "peers.json", results)
 
-    assert "| full batches | 350 | 100 (3.00) |" in report.as_markdown(results)
+    assert "| full batches | 350 | 100 (3.50) |" in report.as_markdown(results)
     assert json.loads((tmp_path / "peers.json").read_text()) == results
 
 
