@@ -50,6 +50,16 @@ def test_the_standalone_command_opens_the_ports_of_the_three_clients(tmp_path: P
     assert printed.splitlines() == THREE_CLIENTS_PRINT
 
 
+def test_the_first_commands_publish_and_consume(url: str) -> None:
+    commands = re.findall(r"^    magnetar ((?:produce|consume) .*)", READMES, re.M)
+
+    printed = [
+        run("bash", "-c", f'"{sys.executable}" -m magnetar {one}', url=url) for one in commands
+    ]
+
+    assert printed[1] == commands[1].rpartition("# ")[2] + "\n"
+
+
 def test_the_sdk_example_prints_what_it_has_sent(url: str) -> None:
     assert run_python(EXAMPLES[0], url) == "b'hello'\n"
 

@@ -30,7 +30,7 @@ from tests.installation.environment import INSTALLING_LIMIT_S, RUN_LIMIT_S, Envi
 
 README = (REPOSITORY / "README.md").read_text()
 MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
-[(INSTALL_FROM_CLONE, OTHER_CLIENTS)] = re.findall(r'^ +pip install "(\..*)" (.*)', README, re.M)
+INSTALL_FROM_CLONE, OTHER_CLIENTS = re.findall(r'^ +pip install "?([^"\n]+)', README, re.M)
 INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
 HOST_IN_MANUAL = "https://git.example.com/"
 FORMER_METADATA = """Metadata-Version: 2.1
@@ -81,7 +81,7 @@ def use(environment: Environment, url: str) -> None:
 
 
 def use_other_clients(environment: Environment) -> None:
-    """Run the README's first program."""
+    """Run the README's program with other systems' clients."""
     program = three_clients_with(variables_of(environment.startup_text))
     assert environment.run("python", "-c", program).splitlines() == THREE_CLIENTS_PRINT
 
