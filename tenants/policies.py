@@ -284,7 +284,7 @@ class TopicPolicies:
     retention_minutes: int = _setting(
         PolicyGroup.RETENTION,
         0,
-        "How long messages are kept after every subscription has acknowledged them; -1 means"
+        "How long acknowledged messages are kept, counted from when they were published; -1 means"
         " forever. If it is not set at any level, only `retention_bytes` applies.",
         minimum=UNLIMITED,
         maximum=INT64_MAX // 60_000,
@@ -301,8 +301,7 @@ class TopicPolicies:
         PolicyGroup.TOPICS,
         5 * MIB,
         "Maximum size of a batch as transmitted, and of a message before compression. If it is"
-        " not set, queues accept 16 MiB from their exchanges. Lower limits apply while older"
-        " brokers run; see the manual's page on upgrading.",
+        " not set, queues accept 16 MiB from their exchanges.",
         minimum=KIB,
         maximum=MAX_MESSAGE_SIZE_BYTES,
     )
