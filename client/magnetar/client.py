@@ -124,6 +124,7 @@ class Client(Handling, Closable):
             `magnetar+tls://` for TLS. A semicolon separates sites (clusters that replicate to each
             other), as in `magnetar://a1,a2;b1,b2`. Each namespace then uses one site at a time. The
             default is `MAGNETAR_SERVICE_URL`, or else `magnetar://127.0.0.1:6650`.
+            Write an IPv6 address in brackets, as in `magnetar://[2001:db8::1]:6650`.
         operation_timeout_seconds: The time limit of an operation, including its retries.
         connection_timeout_ms: How long one attempt waits for a broker that sends nothing.
         keep_alive_interval_seconds: How often the client and the broker send a keep-alive on an
@@ -138,6 +139,8 @@ class Client(Handling, Closable):
         tls_private_key_file_path: The private key of that certificate.
         tls_server_name: The host name to expect in the brokers' certificates, for example behind a
             tunnel. By default it is the name in the URL. Host names are always verified.
+            This option applies only to the addresses in the URL, and not to those of the other
+            brokers that the client learns.
         listener_name: Selects the addresses that brokers advertise with `--listener`, for a client
             outside their network. The default is `MAGNETAR_LISTENER_NAME`.
         authentication: The client's credentials. The default comes from `MAGNETAR_TOKEN_FILE`,
@@ -268,7 +271,8 @@ class Client(Handling, Closable):
                 Beyond this size, `Producer.send` raises `ProducerQueueFull`.
             properties: Properties that describe the producer. They are not added to messages.
             access_mode: Whether other producers may publish to the topic. `WaitForExclusive` waits
-                without a time limit; cancel the call to give up.
+                without a time limit; cancel the call to give up. Up to 1,000 producers can wait
+                for one topic.
             message_routing_mode: How messages without a key are spread over partitions.
             hashing_scheme: The hash that maps a partition key to a partition.
             message_router: A function that replaces the built-in routing for every message. It
@@ -391,6 +395,7 @@ class Client(Handling, Closable):
                 later. The syntax is RE2, as in `persistent://tenant/namespace/orders-.*`.
             consumer_type: How the consumers of the subscription share its messages.
             initial_position: Where a new subscription starts. An existing one keeps its position.
+                With a pattern, topics that are created later start at their first message.
             consumer_name: By default the broker assigns a name. Each broadcast consumer needs a
                 name of its own.
             receiver_queue_size: The maximum number of prefetched messages. The default is 1000 for
@@ -735,6 +740,10 @@ class Client(Handling, Closable):
         The call covers the messages that exist when it starts. Each is written exactly once and
         then acknowledged in the dead-letter topic, so it is safe to repeat an interrupted call.
         Dead letters are not replicated, so the call visits every site (cluster) in the service URL.
+
+        A moved message gets the property `redriven.count`, and `redriven.from` with the topic and
+        the id that it had as a dead letter. It goes to the current partition of its key by the
+        default hash, whichever hash its producer used.
 
         Args:
             dead_letter_topic: The topic that holds the dead letters.

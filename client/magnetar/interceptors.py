@@ -49,6 +49,8 @@ class ProducerInterceptor:
     ) -> None:
         """Handle the outcome of a message, once it is durable or has failed.
 
+        This is not called if `send` itself refuses the message by raising an error.
+
         Args:
             topic: The topic's full name.
             message: The message that was sent.

@@ -243,7 +243,8 @@ class QueuePolicy:
         definition: The rules. The keys are a queue's arguments without `x-`, such as
             `max-length`, and `alternate-exchange` for exchanges.
         apply_to: `all`, `queues`, `classic_queues`, `quorum_queues`, `exchanges` or `streams`.
-        priority: Of the matching policies, only the one with the highest priority applies.
+        priority: Of the matching policies, only the one with the highest priority applies. Among
+            equal priorities, that is the one whose name sorts first.
         is_operator: Whether it is an operator policy, which sets limits in addition to a policy.
         matched_queues: In a list of policies, the number of queues to which it applies.
     """

@@ -114,14 +114,16 @@ class Messages:
         """Search a topic for the messages that meet all the given conditions.
 
         The partitions are searched one after another, each up to the end that it has when its turn
-        comes. No subscription moves. To cancel a search, stop iterating.
+        comes. No subscription moves. To cancel a search, stop iterating. A delayed message that
+        becomes due during the search may be found twice.
 
         Args:
             topic: The topic's name.
             key: The partition key or ordering key.
             contains: Text or bytes in the payload. Case matters.
             where: A filter expression in which `body` is the JSON payload, as in
-                `body.order.id = 42 AND region = 'eu'`.
+                `body.order.id = 42 AND region = 'eu'`. Avro and `PROTOBUF_NATIVE` payloads of up to
+                256 KiB are converted to JSON.
             since_ms: Only messages stored at or after this time, in milliseconds since the epoch.
             until_ms: Only messages stored before this time. 0 means no limit.
             delayed: Whether to include delayed messages that are not due yet.

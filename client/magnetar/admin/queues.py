@@ -183,6 +183,9 @@ class Queues:
     ) -> None:
         """Create or replace a policy. It applies to existing queues at once.
 
+        The caller must be an administrator of the tenant, and no ACL may deny it writing, reading
+        or deleting topics. With `--protect-limits`, only a superuser can set an operator policy.
+
         Args:
             policy: The policy.
             dry_run: Only check the call.

@@ -18,7 +18,8 @@ from magnetar.wire.schemas import schema_message, version_of
 class Schemas:
     """Reads and changes the schemas of topics, as `client.admin.schemas`.
 
-    All partitions of a topic have the same schemas. The topic need not exist yet.
+    All partitions of a topic have the same schemas. The topic need not exist yet. Uploading and
+    deleting need an administrator of the tenant.
     """
 
     def __init__(self, transport: Transport) -> None:

@@ -270,7 +270,9 @@ class Consumer(Closable, Generic[Value]):
     ) -> None:
         """Report that processing a message failed, so that it is redelivered after a delay.
 
-        The broker keeps track of the delay, so it applies even if this consumer ends.
+        The broker keeps track of the delay, so it applies even if this consumer ends. With
+        `hold_failed_keys`, prefetched messages of the same key return to the broker. Those that you
+        have already received do not, so they can overtake the failed message.
 
         Args:
             message: The message or its id. Prefer the message: an id has neither the redelivery

@@ -61,6 +61,9 @@ class Producer(KeptLink, Closable, Generic[Content]):
     Messages are stored in the order of the calls. After a lost connection the producer reconnects
     and resends, and the broker discards duplicates. Use it in the same event loop as its client.
 
+    If the producer ends with `ProducerFenced` or `TopicTerminated`, all its unconfirmed messages
+    fail. Those messages may still have been stored.
+
     Example::
 
         async with await client.create_producer("orders") as producer:

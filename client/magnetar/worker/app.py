@@ -126,9 +126,11 @@ class App:
             output: The topic to which results are published.
             output_schema: Encodes the results. By default, each result's type selects the schema.
             exactly_once: Whether results are published in a transaction that also acknowledges
-                their input. The function may still be called twice for an input.
+                their input. The function may still be called twice for an input. The input and
+                output topics must be persistent.
             transaction_timeout_s: The timeout of those transactions, which excludes the function's
                 own time. After a crash, consumers of the results wait for up to this long.
+                If it exceeds the brokers' `transactions.max_timeout_ms`, no result is stored.
             **options: As for `on`.
 
         Returns:
