@@ -40,6 +40,7 @@ class Channels:
     def __init__(self, url: ServiceUrl, tls: ClientTls) -> None:
         self._tls = tls
         self._url = url
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._credentials: grpc.ChannelCredentials | None = None
         self._by_address: dict[str, list[grpc.aio.Channel]] = {}
         self._calls: Counter[grpc.aio.Channel] = Counter()
@@ -101,6 +102,7 @@ class Channels:
         Raises InvalidArgument for invalid TLS files or an invalid proxy URL.
         """
         use_grpc(self)
+        self._loop = asyncio.get_running_loop()
         _open.add(self)
         logging.getLogger("asyncio").addFilter(_is_no_spurious_wakeup)
         proxy = os.environ.get(PROXY_VARIABLE)
@@ -248,7 +250,8 @@ async def _calls_ended() -> None:
     Without this wait, gRPC would finish the calls after this event loop has closed. A program that
     then starts another event loop would print "Event loop is closed".
     """
-    in_use = sum(one._calls.total() for one in _open)
+    loop = asyncio.get_running_loop()
+    in_use = sum(one._calls.total() for one in list(_open) if one._loop is loop)
     while len(left := [task for task in asyncio.all_tasks() if _is_call(task)]) > in_use:
         done, _ = await asyncio.wait(left, timeout=CALLS_END_S, return_when=asyncio.FIRST_COMPLETED)
         if not done:

@@ -9,7 +9,7 @@ from contextlib import suppress
 import grpc
 import pytest
 
-from magnetar import Client
+from magnetar import Client, sync
 from magnetar.errors import MagnetarError
 from magnetar.links.connection import PRODUCE
 from magnetar.links.stream import LinkLost, Stream
@@ -89,3 +89,21 @@ async def test_a_task_that_was_once_cancelled_sees_a_closed_channel_as_a_lost_li
                 await Stream(call, cluster.owner, channel).read()
     finally:
         asyncio.current_task().uncancel()
+
+
+async def test_no_call_outlives_its_loop_while_a_blocking_client_is_open(cluster, caplog):
+    async def send():
+        async with Client(cluster.url) as client:
+            await (await client.create_producer("orders")).send(b"x")
+
+    def send_from_short_loops():
+        with sync.Client(cluster.url) as blocking:
+            blocking.subscribe("other", "s")
+            producer = blocking.create_producer("other")
+            for _ in range(10):
+                asyncio.run(send())
+                producer.send(b"y")
+
+    await asyncio.to_thread(send_from_short_loops)
+
+    assert "Event loop is closed" not in caplog.text
