@@ -597,8 +597,8 @@ class TopicPolicies:
         PolicyGroup.SCHEMAS,
         SchemaCompatibility.FULL,
         "How a new schema is checked. With backward, it must be able to read messages of the"
-        " latest version. With forward, the latest version must be able to read its messages. Full"
-        " requires both. The transitive values check all earlier versions.",
+        " latest version. With forward, the latest version must be able to read messages of the"
+        " new schema. Full requires both. The transitive values check all earlier versions.",
     )
     schema_auto_update: bool = _setting(
         PolicyGroup.SCHEMAS,
