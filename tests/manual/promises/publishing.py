@@ -8,7 +8,7 @@ PROMISES = {
             "broker/topic/schedule/fire::"
             "a_clock_that_goes_back_fires_nothing_twice_and_nothing_early"
         ),
-        "The result is certain": CERTAIN,
+        "The result says what happened": CERTAIN,
     },
     "cookbook/http.md": {
         "stores only what is missing": (
