@@ -131,7 +131,8 @@ def in_file(pattern, where, pick=min):
     """`where` is an offset, or the bytes before the place."""
 
     def place(folder, _commits):
-        file = pick(folder.glob(pattern))
+        # RocksDB may have created a table that it has not written yet.
+        file = pick(one for one in folder.glob(pattern) if one.stat().st_size)
         content = file.read_bytes()
         offset = where if isinstance(where, int) else content.index(where) + len(where)
         return file, offset % len(content)

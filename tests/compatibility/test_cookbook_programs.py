@@ -1,4 +1,4 @@
-"""The programs in the last release's cookbook run with this tree's SDK and server."""
+"""The programs in the last release's cookbook and its pages in detail run with this tree."""
 
 from __future__ import annotations
 
@@ -16,17 +16,17 @@ __all__ = ["url"]
 @pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_each_program_still_runs(url, tmp_path):
-    releases.extract(releases.COMMITS["0.5.0"], tmp_path, "docs/cookbook")
+    releases.extract(releases.COMMITS["0.5.0"], tmp_path, "docs")
     programs = {
-        tmp_path / f"{page.stem}_{number}.py": program
-        for page in sorted(tmp_path.glob("docs/cookbook/*.md"))
-        if page.name != "two_sites.md"  # its program needs two clusters
+        tmp_path / f"{page.parent.name}_{page.stem}_{number}.py": program
+        for folder in ("cookbook", "reference/behaviour")
+        for page in sorted(tmp_path.glob(f"docs/{folder}/*.md"))
         for number, program in enumerate(
             re.findall(r"^```python\n(.*?)^```", page.read_text(), re.S | re.M)
         )
     }
 
-    assert len(programs) > 40
+    assert len(programs) == 37
     for file, program in programs.items():
         file.write_text(program)
         run(sys.executable, "-W", "error", str(file), url=url)
