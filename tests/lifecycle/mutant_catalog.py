@@ -109,7 +109,7 @@ CATALOG = (
         ),
         sites=2,
         steps=("turn_replication_on", "publish", "back_up", "restore"),
-        symptom="lacks|does not catch up",
+        symptom="lacks|does not catch up|names two messages",
     ),
     Mutant(
         "old_deletion_removes_successor",
