@@ -95,6 +95,28 @@ async def test_a_message_that_moves_between_two_brokers_is_in_one_of_the_topics(
     assert left and {*left, *moved} == {*PAYLOADS}
 
 
+async def test_a_backup_has_the_ledgers_and_topics_that_begin_just_before_its_pause(made, target):
+    other = f"{TOPIC}-new"
+    node = await broker(made)
+    topic = await filled(node)
+    handle = node.broker.parts.cut_participant.handle
+
+    async def publish_first(request):
+        if request.step is CutStep.PAUSE:
+            await topic.log.managed.roll()
+            await (await Publisher.open(node, "q")).publish(b"in a new ledger")
+            await (await Publisher.open(node, "q", topic=other)).publish(b"in a new topic")
+        return await handle(request)
+
+    node.broker.parts.cut_participant.handle = publish_first
+    assert (await backed_up(node)).state is BackupState.COMPLETE
+    await restore(target, made.object_store)
+
+    copy = await target.broker()
+    assert await backlog(copy) == [*PAYLOADS, b"in a new ledger"]
+    assert await backlog(copy, topic=other) == [b"in a new topic"]
+
+
 async def test_the_open_ledgers_of_a_dead_broker_are_complete(made, target):
     node = await broker(made)
     publisher = await Publisher.open(node, "p")

@@ -137,7 +137,8 @@ CATALOG: tuple[Mutant, ...] = (
             "bookie/garbage.py",
             "                    absent = await self._absent(some)\n",
             "                    try:\n                        absent = await self._absent(some)\n"
-            "                    except MetadataError:\n                        absent = some\n",
+            "                    except MetadataError:\n                        absent = some\n"
+            "                        self._absent_since_s.update(dict.fromkeys(some, 0.0))\n",
         ),
         workload="log",
     ),

@@ -34,6 +34,12 @@ class Verdict:
     """The seed that found it."""
     stale_seed: int | None = None
     """The recorded seed, if that no longer finds it."""
+    test: str = ""
+    """The ordinary test that found it. A resumed run repeats it, because no digest covers tests."""
+
+    @property
+    def is_found(self) -> bool:
+        return self.seed is not None or bool(self.test)
 
 
 def add_options(parser: argparse.ArgumentParser) -> None:
@@ -137,7 +143,7 @@ class MutantRun:
 
     def summarize(self, mutants: Sequence[Mutant]) -> int:
         """Print the totals, and return the exit code, which is 0 only if all were found."""
-        missed = [name for name, one in self.verdicts.items() if one.seed is None]
+        missed = [name for name, one in self.verdicts.items() if not one.is_found]
         stale = [name for name, one in self.verdicts.items() if one.stale_seed is not None]
         found = len(self.verdicts) - len(missed)
         print(f"\n{found} of {len(mutants)} mutants found")

@@ -7,7 +7,8 @@ Every mutant is a replacement of text that must match exactly once, so a change 
 that moves the text fails loudly here. A mutant is found when one of the ordinary seeds fails;
 that seed must pass without the mutant, and is printed with the first violation. The seed in
 `mutant_seeds.json` is tried first. If it is stale, that is reported, and the seed that finds the
-mutant replaces it. A run that was stopped resumes, unless the source has changed.
+mutant replaces it. A mutant of `rare_mutants.py` must make its ordinary test fail instead. A run
+that was stopped resumes, unless the source has changed.
 """
 
 from __future__ import annotations
@@ -26,6 +27,9 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
+import pytest
+
+from tests.sim import rare_mutants
 from tests.sim.mutant_catalog import CATALOG, Mutant
 from tests.sim.mutant_run import MutantRun, Verdict, add_options, choose, digest_of, update_json
 
@@ -74,21 +78,25 @@ def copy_tree(target: Path) -> None:
         shutil.copy(ROOT / name, target / name)
 
 
-def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, str] | None:
-    """Return the first seed that fails below `root`, and its first violation."""
-    command = [sys.executable, "-m", "tests.sim.run", "--jobs", "1", "--stop-at-first"]
-    command += ["--seed", str(first), "--seeds", str(count)]
-    if workload:
-        command += ["--workload", workload]
+def _run_in(root: Path, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
     environment = dict(
         os.environ,
         PYTHONHASHSEED="0",
         PYTHONPATH=f"{root}:{root / 'client'}",
         PYTHONDONTWRITEBYTECODE="",
     )
-    run = subprocess.run(
+    return subprocess.run(
         command, cwd=root, env=environment, capture_output=True, text=True, check=False
     )
+
+
+def _run_seeds(root: Path, first: int, count: int, workload: str) -> tuple[int, str] | None:
+    """Return the first seed that fails below `root`, and its first violation."""
+    command = [sys.executable, "-m", "tests.sim.run", "--jobs", "1", "--stop-at-first"]
+    command += ["--seed", str(first), "--seeds", str(count)]
+    if workload:
+        command += ["--workload", workload]
+    run = _run_in(root, command)
     if found := re.search(r"^seed (\d+) .*FAILED.*\n\s+(.*)", run.stdout, re.MULTILINE):
         return int(found[1]), found[2]
     if run.returncode:
@@ -137,6 +145,23 @@ def _judge(
     return Verdict(f"found by seed {seed} in {duration_s:.1f} s: {violation[:110]}", seed=seed)
 
 
+def try_test(mutant: Mutant, source: Path, test: str) -> Verdict:
+    """Run an ordinary test on a copy of `source`, first without the mutant and then with it."""
+    command = [sys.executable, "-m", "pytest", "--quiet", "--exitfirst", test]
+    with tempfile.TemporaryDirectory(prefix=f"mutant-{mutant.name}-") as folder:
+        scratch = Path(folder)
+        shutil.copytree(ROOT / "tests", scratch / "tests")
+        shutil.copy(ROOT / "pyproject.toml", scratch)
+        shutil.copytree(source, scratch, dirs_exist_ok=True)
+        if _run_in(scratch, command).returncode != pytest.ExitCode.OK:
+            return Verdict(f"CANNOT BE CHECKED: {test} does not pass without the mutant")
+        if problem := plant(mutant, scratch):
+            return Verdict(f"CANNOT BE CHECKED: {problem}")
+        if _run_in(scratch, command).returncode != pytest.ExitCode.TESTS_FAILED:
+            return Verdict(f"NOT FOUND by {test} ({mutant.defect})")
+    return Verdict(f"found by {test}", test=test)
+
+
 def main(arguments: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -160,6 +185,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         run = MutantRun(PROGRESS, digest_of(source), options)
 
         def search(mutant: Mutant) -> Verdict:
+            if test := rare_mutants.TESTS.get(mutant.name):
+                return try_test(mutant, source, test)
             return try_mutant(mutant, source, known.get(mutant.name), options)
 
         for name, verdict in run.results(chosen, search):

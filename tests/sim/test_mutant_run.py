@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim import mutants
+from tests.sim import mutants, rare_mutants
 from tests.sim.mutant_catalog import Change, Mutant
 
 NAMES = ("first", "second", "third")
@@ -119,6 +119,33 @@ def test_a_restart_skips_no_mutant(project):
 
     assert project.run("--restart") == 0
     assert project.tried == [*NAMES]
+
+
+@pytest.mark.parametrize(
+    ("assertion", "status", "verdict"),
+    [
+        ("'first works' in text", 0, "found by tests/test_product.py"),
+        ("'second works' in text", 1, "NOT FOUND by tests/test_product.py"),
+        ("'fourth works' in text", 1, "CANNOT BE CHECKED"),
+    ],
+)
+def test_a_rare_mutant_is_found_by_a_test_that_fails_only_with_it(
+    project, tmp_path, monkeypatch, capsys, assertion, status, verdict
+):
+    (tmp_path / "pyproject.toml").touch()
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests" / "test_product.py").write_text(
+        f"def test_it():\n    text = open('product.py').read()\n    assert {assertion}\n"
+    )
+    monkeypatch.setattr(mutants, "ROOT", tmp_path)
+    monkeypatch.setattr(rare_mutants, "TESTS", {"first": "tests/test_product.py"})
+    monkeypatch.setenv("PYTEST_ADDOPTS", "")
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+
+    assert project.run("--only=first") == status
+
+    assert verdict in capsys.readouterr().out
+    assert project.tried == []
 
 
 def test_a_name_that_chooses_no_mutant_is_refused(project):

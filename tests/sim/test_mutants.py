@@ -6,8 +6,9 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.sim import rare_mutants
 from tests.sim.mutant_catalog import CATALOG
-from tests.sim.mutants import copy_tree, plant
+from tests.sim.mutants import ROOT, copy_tree, plant
 
 
 def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:
@@ -28,3 +29,10 @@ def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ruff", "check", "--isolated", "--select=F821", planted]
     checked = subprocess.run(command, capture_output=True, text=True, cwd=tmp_path)
     assert checked.returncode == 0, checked.stdout
+
+
+def test_each_rare_mutant_and_its_test_exist() -> None:
+    assert rare_mutants.TESTS.keys() <= {mutant.name for mutant in CATALOG}
+    for test in rare_mutants.TESTS.values():
+        file, name = test.partition("[")[0].split("::")
+        assert f"def {name}(" in (ROOT / file).read_text(), test

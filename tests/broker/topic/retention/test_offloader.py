@@ -14,7 +14,15 @@ from metadata.restorations import Restorations
 from serverlib.runtime.folder_store import FolderStore
 from serverlib.runtime.object_store import ObjectStoreError, put_bytes
 from tenants.policies import TopicPolicies
-from tests.broker.offloading import AT_ONCE, PAYLOADS, filled, offloaded, tiers, with_store
+from tests.broker.offloading import (
+    AT_ONCE,
+    PAYLOADS,
+    filled,
+    moved_to_store,
+    offloaded,
+    tiers,
+    with_store,
+)
 from tests.broker.world import TOPIC, Publisher, Subscriber, position_of, world
 from tests.memory_objects import MemoryObjects, flipped
 from tests.support.waiting import eventually
@@ -236,9 +244,10 @@ async def test_the_sweep_deletes_a_marker_whose_put_was_reported_as_failed(made)
     await read_all(node)
 
 
-async def test_a_topic_loads_and_serves_new_messages_while_the_store_is_down(made):
+@pytest.mark.parametrize("offload", [offloaded, moved_to_store])
+async def test_a_topic_loads_and_serves_new_messages_while_the_store_is_down(made, offload):
     node = await with_store(made)
-    await offloaded(await filled(node))
+    await offload(await filled(node))
     await made.kill(node)
     made.object_store.down = True
     node = await with_store(made, name="b2")

@@ -88,6 +88,25 @@ async def test_what_fired_is_known_from_the_checkpoint_when_the_log_is_emptied()
         assert topic.log.managed.record.schedule_ledgers
 
 
+async def test_a_closed_ledger_of_the_schedule_stays_while_its_messages_wait() -> None:
+    async with world() as made:
+        first = await made.broker("b1")
+        publisher = await Publisher.open(first, "p")
+        topic = await first.topic()
+        due_ms = first.clock.wall_ms() + HOUR_MS
+        for payload in (b"1", b"2"):
+            await schedule(publisher, (payload, due_ms))
+            await topic.log.managed.schedule.roll()
+        await topic.write_checkpoint()
+        await topic.schedule.free()
+
+        second = await takeover(made, first, "b2")
+        assert (await second.topic()).schedule.count == 2
+        await pass_time(second, HOUR_MS)
+
+        assert [one.payload for one in await until_stored(second, 2)] == [b"1", b"2"]
+
+
 async def test_an_entry_that_reached_the_log_without_a_word_is_not_fired_again() -> None:
     """The old owner dies between the write of a fired entry and its answer."""
     async with world() as made:

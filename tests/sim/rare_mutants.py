@@ -1,0 +1,28 @@
+"""The mutants that seeds reach too seldom, each with an ordinary test that fails with it."""
+
+TESTS = {
+    "backup_misses_changed_nodes": "tests/broker/test_backups.py"
+    "::test_a_backup_has_the_ledgers_and_topics_that_begin_just_before_its_pause",
+    "backup_pauses_no_confirmation": "tests/broker/test_backups.py"
+    "::test_a_pause_ends_by_itself_and_is_then_not_confirmed",
+    "backup_reuses_damaged_segment": "tests/broker/test_backup_damage.py"
+    "::test_unknown_damage_does_not_cost_the_last_intact_backup",
+    "dead_letter_acknowledged_before_stored": "tests/broker/topic/forwarding"
+    "/test_forwarding_faults.py::test_every_dead_letter_arrives_once_and_in_order[0]",
+    "decommission_does_not_wait": "tests/server/tools/test_tools.py"
+    "::test_a_decommission_names_the_topic_whose_only_copy_is_lost",
+    "garbage_on_doubt": "tests/bookie/test_garbage.py"
+    "::test_R19_only_provably_absent_ledgers_are_deleted",
+    "offload_before_checkpoint": "tests/broker/topic/retention/test_offloader.py"
+    "::test_a_topic_loads_and_serves_new_messages_while_the_store_is_down",
+    "offload_freed_without_second_check": "tests/broker/topic/retention/test_offloader.py"
+    "::test_an_object_that_is_damaged_or_deleted_during_the_lag_is_uploaded_again",
+    "replaced_acks_kept": "tests/ledger/test_ack_tracker.py"
+    "::test_responses_of_a_replaced_bookie_are_dropped_above_the_lac",
+    "schedule_trimmed_by_its_end": "tests/broker/topic/schedule/test_recover.py"
+    "::test_a_closed_ledger_of_the_schedule_stays_while_its_messages_wait",
+    "unindexed_group_seen_as_its_first_entry": "tests/bookie/test_late_index.py"
+    "::test_R24_reads_fences_and_conflict_checks_see_unindexed_entries",
+    "what_goes_to_a_run_is_unknown": "tests/broker/topic/schedule/test_runs.py"
+    "::test_what_a_run_takes_over_while_another_is_searched_is_still_found",
+}
