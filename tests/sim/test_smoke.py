@@ -39,6 +39,7 @@ ONCE_FAILED = (
     (470104338, "queues"),  # a resumed deletion fails after its caller was cancelled
     (1, "mqtt_exchange"),  # hundreds of a queue's acknowledgements wait for one write
     (27010294, "restores"),  # a broker dies before it records its marker, with unclaimed objects
+    (1060174, "restores"),  # a delete of the original arrives after the restore
 )
 
 

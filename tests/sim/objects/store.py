@@ -43,6 +43,8 @@ class ObjectService:
         self.faults: Counter[str] = Counter()
         self.late: list[Callable[[], object]] = []
         """The puts and deletes that were reported as failed, and will still be applied."""
+        self.deletes_in_flight: Counter[str] = Counter()
+        """The keys of the deletes that were sent, and have not arrived."""
         self.observers: list[Callable[[str], None]] = []
         """Called with the key of each object that was stored or deleted."""
         self.on_put: Callable[[Host], None] | None = None
@@ -142,6 +144,8 @@ class ObjectService:
             return result
 
         def arrive() -> None:
+            if method == "delete":
+                self.deletes_in_flight[key] -= 1
             if self.faults[DOWN]:
                 fail()
             elif self._strikes(UNRELIABLE, 0.5 if method in ("put", "delete") else 0.1):
@@ -150,6 +154,8 @@ class ObjectService:
             else:
                 reply(apply())
 
+        if method == "delete":
+            self.deletes_in_flight[key] += 1
         if method == "put" and self.on_put is not None:
             strike, self.on_put = self.on_put, None
             loop.after(0.0, strike, host)

@@ -61,7 +61,8 @@ class OffloadWatch:
         self._ever_named: set[str] = set()
         self._inherited: set[str] = set()
         """The objects from before the last restore, which may be unclaimed (O8)."""
-        self._knows_restore = False
+        self._protected: set[str] = set()
+        """The inherited objects that must stay, because the restore was marked."""
         self._is_in_long_outage = False
         self.on_named: Callable[[str], None] | None = None
         """Called once, with the owner, when the next object is recorded."""
@@ -90,7 +91,9 @@ class OffloadWatch:
     def restored(self, *, is_marked: bool) -> None:
         """Note a restore of the metadata. If it is marked, the present objects must all stay."""
         self.service.finish_late()  # a real restore takes longer than they do
-        self._inherited, self._knows_restore = {*self.service.objects}, is_marked
+        self._inherited = {*self.service.objects}
+        deleted_by_original = (+self.service.deletes_in_flight).keys()
+        self._protected = self._inherited - deleted_by_original if is_marked else set()
 
     # --- the state --------------------------------------------------------------------------
     def _stored(self, path: str, decode: Callable):
@@ -192,7 +195,7 @@ class OffloadWatch:
         marker = self._stored(paths.OBJECT_STORE, decode_object_store)
         if marker and is_deleted and key.endswith(f"/{marker.marker}"):
             self._fail("O4 the marker was deleted")
-        if is_deleted and self._knows_restore and key in self._inherited:
+        if is_deleted and key in self._protected:
             rule = "B4" if key.startswith("backups/") else "O6"
             self._fail(f"{rule} a restored cluster deleted {key}, which its original may need")
         if key not in self._ever_named:
