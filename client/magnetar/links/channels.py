@@ -20,6 +20,7 @@ from magnetar.concurrency.after_fork import grpc, use_grpc
 from magnetar.concurrency.real_threads import for_grpc
 from magnetar.errors import InvalidArgument
 from magnetar.links.service_url import ServiceUrl
+from magnetar.links.stream import when_done
 from magnetar.links.trust import SERVER_NAME_VARIABLE, ClientTls, trusted_roots
 from magnetar.wire.options import CLIENT_OPTIONS, through_proxy
 from magnetar.wire.user_agent import user_agent
@@ -180,7 +181,7 @@ class Channels:
         """
         self._calls[channel] += 1
         self._streams[call] = channel
-        call.add_done_callback(self._stream_ended)
+        when_done(call, self._stream_ended)
         return call
 
     def _stream_ended(self, call: Any) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from magnetar.links.stream import when_done
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -86,7 +87,7 @@ class Renewals:
             self._start(self._run(address, at))
         stream = _Stream(presented, self._ends_s(int(headers.get(VALID_MS_HEADER, 0))))
         at.streams[stream_id] = stream
-        call.add_done_callback(lambda _: at.streams.pop(stream_id, None))
+        when_done(call, lambda _: at.streams.pop(stream_id, None))
         if (due_s := self._due_s(stream)) < at.due_s:
             at.due_s = due_s
             if at.pause is not None:

@@ -6,6 +6,7 @@ gRPC's errors are translated here, so that no other module of the SDK needs to k
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable
 from typing import Any, NoReturn, TypeVar
 
@@ -58,6 +59,23 @@ def without_call(error: Error) -> Error:
     As long as one of its calls is in memory, a closed channel keeps its connection or reconnects.
     """
     return error.with_traceback(None)
+
+
+def when_done(call: Any, callback: Callable[[Any], object]) -> None:
+    """Add a callback that does not keep the call in memory. It gets None if the call is gone.
+
+    Older releases of grpcio bind each callback to the call, and keep it after the call has ended.
+    Only the cycle collector would then free the call. See `without_call`.
+    """
+    if not isinstance(call, grpc.aio.Call):  # a substream
+        call.add_done_callback(callback)
+        return
+    reference = weakref.ref(call)
+
+    def ended(_proxy: object) -> None:
+        callback(reference())
+
+    type(call).add_done_callback(weakref.proxy(call), ended)
 
 
 def translated(error: grpc.aio.AioRpcError, address: str) -> MagnetarError:
