@@ -22,18 +22,21 @@ class AdaptivePrefetch:
         self._now_s = clock.monotonic_s
         self._speed = HandlerSpeed(concurrency)
         self._limit = -1
+        self._is_at_maximum = False
         self._timer: asyncio.TimerHandle | None = None
         self._apply()
 
     def call_began(self) -> None:
         self._speed.began(self._now_s())
-        self._apply()
+        if not self._is_at_maximum:
+            self._apply()
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._check)
 
     def call_ended(self) -> None:
         self._speed.ended(self._now_s())
-        self._apply()
+        if not self._is_at_maximum:
+            self._apply()
 
     def stop(self) -> None:
         if self._timer is not None:
@@ -41,6 +44,7 @@ class AdaptivePrefetch:
             self._timer = None
 
     def _apply(self) -> None:
+        self._is_at_maximum = self._speed.is_at_maximum
         if (wanted := self._speed.wanted) != self._limit:
             self._limit = wanted
             self._consumer._limit_prefetch(wanted)

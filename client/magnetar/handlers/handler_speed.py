@@ -30,6 +30,11 @@ class HandlerSpeed:
         """The number of messages to prefetch. With slow calls, it is those that can begin now."""
         return min(max(self._ahead, self._concurrency - self.running), SHARED_QUEUE_SIZE)
 
+    @property
+    def is_at_maximum(self) -> bool:
+        """Whether `wanted` stays at its maximum until `estimate` is called."""
+        return self._ahead == SHARED_QUEUE_SIZE
+
     def began(self, now_s: float) -> None:
         self.running += 1
         self._busy_s -= now_s

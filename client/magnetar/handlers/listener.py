@@ -320,6 +320,8 @@ class Listener:
         else:
             call.message = message
             result = await self._handler(message)
+            if result is None:
+                return
             while inspect.iscoroutine(result):  # a decorator did not await it
                 result = await result
             if inspect.isgenerator(result) or inspect.isasyncgen(result):
