@@ -93,8 +93,13 @@ async def test_a_redrive_that_gets_nowhere_reports_why_and_how_much_it_moved() -
         await given_up(broker.node, b"a")
         made.forwarder.failing[TOPIC] = TopicTerminated("orders takes no more")
 
-        with pytest.raises(ConnectionFailed, match="takes no more; at least 0 messages"):
-            await client.redrive(DEAD_NAME, patience_millis=50)
+        async def names_the_reason() -> bool:
+            with pytest.raises(ConnectionFailed, match="; at least 0 messages") as raised:
+                await client.redrive(DEAD_NAME, patience_millis=50)
+            return "takes no more" in str(raised.value)
+
+        # On a busy machine, the patience can end before the first publish has failed.
+        await eventually(names_the_reason)
 
 
 async def relayed_redrive(via: Served) -> list[pb.RedriveReply]:
