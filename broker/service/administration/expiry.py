@@ -173,14 +173,12 @@ class ExpiryScanner:
         if await self._users.is_dead_letter_topic(name, must_be_sure=bool(due)):
             await self._note_use(name, rules, subscriptions=True)
             return []
-        if (
-            WHOLE_TOPIC in counting
-            and (has_group := await self._users.has_group(name)) is not False
-        ):
-            if has_group:
-                await self._note_use(name, rules, subscriptions=False)
-            return [key for key in due if key != WHOLE_TOPIC]
-        return due
+        if WHOLE_TOPIC not in counting:
+            return due
+        has_group = await self._users.has_group(name, must_be_sure=WHOLE_TOPIC in due)
+        if has_group:
+            await self._note_use(name, rules, subscriptions=False)
+        return due if has_group is False else [key for key in due if key != WHOLE_TOPIC]
 
     async def _note_use(self, name: TopicName, rules: _Rules, *, subscriptions: bool) -> None:
         """Restart the topic's period, and perhaps that of its subscriptions.

@@ -66,11 +66,14 @@ class TopicUsers:
         record = await self._share_groups.get(name.tenant, name.namespace, subscription)
         return name.local in record.topics
 
-    async def has_group(self, name: TopicName) -> bool | None:
+    async def has_group(self, name: TopicName, *, must_be_sure: bool) -> bool | None:
         """Return whether a share group or a group's member reads the topic, or None if unknown."""
         namespace = f"{name.tenant}/{name.namespace}"
         try:
             groups = await self._search(namespace, partial(self._read_by_groups, name), FRESH_S)
+            if must_be_sure and name.local not in groups:
+                search = partial(self._read_by_groups, name, load=True)
+                groups = await self._search(f"loaded {namespace}", search, FRESH_S)
         except MagnetarError as error:
             _log.info("checking whether %s has a consumer group was postponed: %s", name, error)
             return None
@@ -117,13 +120,21 @@ class TopicUsers:
                         sources[TopicName.parse(target).base.full] = source.full
         return sources
 
-    async def _read_by_groups(self, beside: TopicName) -> dict[str, str]:
-        """Return a group for each topic of a namespace that has one, by the topic's local name."""
+    async def _read_by_groups(self, beside: TopicName, *, load: bool = False) -> dict[str, str]:
+        """Return a group for each topic of a namespace that has one, by the topic's local name.
+
+        An unloaded coordinator shows no members, and is not listed just after its unload. `load`
+        therefore loads the namespace's coordinators first.
+        """
         tenant = beside.tenant
         namespace = beside.namespace
-        coordinators = (TopicName(True, tenant, namespace, local) for local in GROUP_TOPICS)
-        if not any([(await self._cached.summary(name.full)).exists for name in coordinators]):
+        names = (TopicName(True, tenant, namespace, local) for local in GROUP_TOPICS)
+        coordinators = [name for name in names if (await self._cached.summary(name.full)).exists]
+        if not coordinators:
             return {}
+        if load:
+            for name in coordinators:
+                await self._routing.at_owner(name, lambda owner, full: owner.topics.stats(full))
         reports, silent = await self._routing.at_every_broker(
             lambda owner, _: owner.inspection.groups.coordinated(f"{tenant}/{namespace}/")
         )

@@ -127,6 +127,13 @@ class LocalGroups:
             ]
             found.append(CoordinatorGroups(name, True, rows))
         if broker.format_level() >= SHARE_GROUPS:
+            # A topic that has only share groups opens no coordinator until a member arrives.
+            reported = {one.topic for one in found}
+            found += (
+                CoordinatorGroups(topic.name, True, [])
+                for topic in broker.registry.all()
+                if _is_coordinator(topic.name, prefix) and topic.name not in reported
+            )
             await self._add_share_groups(found, loaded)
         visibility = Visibility(broker.access)
         if not await visibility.sees_all():

@@ -11,6 +11,7 @@ from broker.protocols.kafka.messages import groups
 from broker.service.administration.expiry import ExpiryScanner
 from broker.service.administration.partitioned_operations import PartitionedOperations
 from broker.service.administration.routed import RoutedTopics
+from broker.service.monitoring.inventory import TopicInventory
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
 from metadata import paths
@@ -351,7 +352,10 @@ async def test_nothing_expires_until_the_topics_of_the_last_release_were_loaded(
     assert await site.admin.subscriptions.list("dead") == ("audit",)
 
 
-async def test_a_share_group_keeps_its_position_and_its_topic(site):
+@pytest.mark.parametrize("inventory_lags", [False, True])
+async def test_a_share_group_keeps_its_position_and_its_topic(site, monkeypatch, inventory_lags):
+    if inventory_lags:
+        monkeypatch.setattr(TopicInventory, "topics", lambda _: [])
     await site.stop("b2")
     async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
         await raw.create("t")
@@ -369,6 +373,33 @@ async def test_a_share_group_keeps_its_position_and_its_topic(site):
     await site.scan()
     await site.scan(after_hours=11)
     assert "t" not in await site.topics()
+
+
+async def test_a_share_group_is_listed_after_its_coordinator_was_loaded_without_a_member(site):
+    await site.stop("b2")
+    broker = site.brokers["b1"].broker
+    async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
+        await raw.create("t")
+        member = ShareMember(raw.call, "member", "g")
+        assert not (await member.heartbeat("t")).error
+        await member.leave()
+    for topic in site.loaded():
+        await broker.unload(topic)
+        await broker.existing_topic(topic.name)
+    assert [group.name for group in (await site.admin.groups.list()).groups] == ["g"]
+
+
+async def test_a_member_keeps_its_topic_until_it_has_found_its_coordinator_again(site):
+    await site.stop("b2")
+    async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
+        for name in ("t", "spare"):
+            await raw.create(name)
+        await raw.join_alone("g")
+        await site.set(TOPICS)
+        for topic in site.loaded():
+            await site.brokers["b1"].broker.unload(topic)
+        await site.scan(after_hours=12)
+        assert {"t", "spare"}.intersection(await site.topics()) == {"t"}
 
 
 async def test_a_member_that_fetches_nothing_keeps_its_topic_for_a_period_after_it_leaves(site):
