@@ -375,9 +375,9 @@ async def test_the_rest_of_a_batch_is_available_after_a_lost_link(
     reader = await client.create_reader("t")
     for number in range(2):
         assert (await reader.read_next(5000)).data == numbered(3)[number]
+        reader._queue.paused = True  # so that the rest does not come again yet
         cluster.drop_links()
         await eventually(lambda: not reader._queue.count)
-        reader._queue.paused = True  # the rest has not come again yet
 
         assert await reader.has_message_available()
         reader._queue.paused = False
