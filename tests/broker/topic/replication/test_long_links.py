@@ -9,6 +9,7 @@ from random import Random
 
 import pytest
 
+from broker.topic.replication.pacing import PeerPacer
 from magnetar import InitialPosition
 from server.local.ports import LOOPBACK
 from tests.broker.topic.replication.clusters import LIMITS, TOPIC, clusters, complete
@@ -160,7 +161,7 @@ async def test_topics_that_wait_within_a_frame_report_a_silent_link_before_it_is
         await eventually(all_report_it, pause_s=0.1)
 
 
-async def test_acknowledgements_are_collected_while_the_link_is_full():
+async def test_acknowledgements_are_collected_while_the_link_is_full(monkeypatch):
     async with distant(replicate_subscriptions=True) as (east, west, link):
         consumer = await east.client.subscribe(
             TOPIC, "s", initial_position=InitialPosition.Earliest
@@ -170,7 +171,9 @@ async def test_acknowledgements_are_collected_while_the_link_is_full():
         link.change(round_trip_s=0, rate_bytes=MBIT // 10)
         await publish(east, "backlog", Random(1).randbytes(1_000_000))
         [replicator] = (await east.topic()).replication._replicators.values()
-        await eventually(lambda: replicator._replica.site.pacer("west").has_waiting)
+        await eventually(lambda: replicator._replica.site.pacer("west").is_full)
+        # Between two parts of the backlog the window has room for a moment, so a frame may pass.
+        monkeypatch.setattr(PeerPacer, "is_full", True)
         most_frames = 0
         for _ in range(100):
             await consumer.acknowledge(await consumer.receive(30_000))
