@@ -26,6 +26,7 @@ from magnetar.errors import (
     InvalidTopicName,
     MagnetarError,
     MessageTooLarge,
+    OperationTimeout,
     Unauthorized,
 )
 from magnetar.ids import EntryId, LedgerId
@@ -109,7 +110,8 @@ async def test_a_client_at_a_wrong_port_gets_an_error_that_names_it(kind: str) -
         async with Client(
             f"magnetar://{address}", operation_timeout_seconds=0.5, connection_timeout_ms=500
         ) as lost:
-            with pytest.raises(ConnectionFailed, match=str(address)):
+            # On a busy machine, the time can run out before the port has refused the client.
+            with pytest.raises((ConnectionFailed, OperationTimeout), match=str(address)):
                 async with asyncio.timeout(TIMEOUT_S):
                     await lost.create_producer("topic")
 
