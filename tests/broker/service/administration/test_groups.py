@@ -93,6 +93,14 @@ class Shop:
         ).error
         return member
 
+    async def keep_rebalancing(self, group: str) -> None:
+        """Join and leave five times. Events within one millisecond would count as one."""
+        for _ in range(5):
+            _, member_id = await self.join(group)
+            await asyncio.sleep(0.005)
+            await self.raw.call(groups.LeaveGroupRequest(group, member_id), 1)
+            await asyncio.sleep(0.005)
+
     async def preview(self, to: str, value: int | None = None, group: str = "g", **where):
         return await self.groups.preview_reset(group, to, value, namespace=SALES, **where)
 
@@ -402,9 +410,7 @@ async def test_doctor_tells_a_dead_group_from_a_stuck_partition(shop, monkeypatc
     }
     await eventually(findings, expected)
     assert await findings(f"{SALES}/t") == expected
-    for _ in range(5):
-        _, member_id = await shop.join("dead")
-        await shop.raw.call(groups.LeaveGroupRequest("dead", member_id), 1)
+    await shop.keep_rebalancing("dead")
     for topic in ("", f"{SALES}/t"):
         found = [
             x for x in await shop.admin.diagnose(topic) if x.subject and x.subject.name == "dead"
@@ -415,9 +421,7 @@ async def test_doctor_tells_a_dead_group_from_a_stuck_partition(shop, monkeypatc
 @extended
 async def test_a_producer_is_not_told_the_hosts_of_members_that_have_left(shop):
     await shop.commit("g", 6, 1)
-    for _ in range(5):
-        _, member_id = await shop.join("g")
-        await shop.raw.call(groups.LeaveGroupRequest("g", member_id), 1)
+    await shop.keep_rebalancing("g")
 
     assert "127.0.0.1" in repr((await shop.admin.topics.stats(f"{SALES}/t")).groups)
     async with client(shop.nodes[0], "app") as app:
