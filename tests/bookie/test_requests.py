@@ -15,7 +15,7 @@ from ledger.add_frames import AddList, decode_add_records, encode_add_batch, enc
 from ledger.wire import AddRequest, Status
 from tests.bookie.harness import LIMITS, frame_of, harness, request
 from tests.bookie.served import connect, serving
-from tests.broker.call_counts import calls_per_message, total
+from tests.broker.call_counts import SENDS, calls_per_message, total
 
 OK = Status.OK
 
@@ -210,7 +210,7 @@ async def test_calls_per_add(encode, ledgers, max_calls) -> None:
         client = await connect(server)
         frames = [
             encode(entry * ledgers, [request(entry, ledger=one) for one in range(ledgers)])
-            for entry in range(10)
+            for entry in range(SENDS)
         ]
         replies_per_frame = ledgers if encode is encode_add_batch else 1
 
@@ -223,5 +223,5 @@ async def test_calls_per_add(encode, ledgers, max_calls) -> None:
 
         calls = await calls_per_message([send])
 
-        assert it.storage.counters.adds == 10 * ledgers
+        assert it.storage.counters.adds == SENDS * ledgers
         assert total(calls, "bookie/", "ledger/", "serverlib/") / ledgers <= max_calls

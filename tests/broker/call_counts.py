@@ -11,25 +11,39 @@ from types import FrameType
 
 ROOT = Path(__file__).parents[2]
 ROUNDS = 5
+COUNTS = 3
+SENDS = (1 + COUNTS) * ROUNDS
+"""How often `calls_per_message` calls each function."""
 
 
 async def calls_per_message(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
-    """Let each function send and await messages. Return the calls by `file:function`."""
+    """Let each function send and await messages. Return the calls by `file:function`.
+
+    Timers add calls whenever they fire, so the lowest of several counts is returned.
+    """
+    await _send_rounds(sends)
+    return min([await _count_once(sends) for _ in range(COUNTS)], key=Counter.total)
+
+
+async def _send_rounds(sends: Sequence[Callable[[], Awaitable[object]]]) -> None:
+    async def repeat(send: Callable[[], Awaitable[object]]) -> None:
+        for _ in range(ROUNDS):
+            await send()
+
+    await asyncio.gather(*map(repeat, sends))
+
+
+async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
     calls: Counter[tuple[str, str]] = Counter()
 
     def count(frame: FrameType, event: str, _argument: object) -> None:
         if event == "call":
             calls[frame.f_code.co_filename, frame.f_code.co_name] += 1
 
-    async def repeat(send: Callable[[], Awaitable[object]]) -> None:
-        for _ in range(ROUNDS):
-            await send()
-
-    await asyncio.gather(*map(repeat, sends))
     before = sys.getprofile()
     sys.setprofile(count)
     try:
-        await asyncio.gather(*map(repeat, sends))
+        await _send_rounds(sends)
     finally:
         sys.setprofile(before)
     found: Counter[str] = Counter()
