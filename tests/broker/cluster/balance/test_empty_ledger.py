@@ -18,7 +18,8 @@ async def handed_over(made: World) -> Topic:
         await producer.publish(b"x" * 1_000)
     await old.broker.balancer.hand_off(TOPIC, "b2")
     topic = await new.topic()
-    await eventually(lambda: len(topic.log.managed.record.ledgers) == 2)
+    log = topic.log.managed
+    await eventually(lambda: len(log.record.ledgers) == 2 and log._chain.writer is not None)
     return topic
 
 
