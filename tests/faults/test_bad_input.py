@@ -111,9 +111,12 @@ async def test_a_client_at_a_wrong_port_gets_an_error_that_names_it(kind: str) -
             f"magnetar://{address}", operation_timeout_seconds=0.5, connection_timeout_ms=500
         ) as lost:
             # On a busy machine, the time can run out before the port has refused the client.
-            with pytest.raises((ConnectionFailed, OperationTimeout), match=str(address)):
-                async with asyncio.timeout(TIMEOUT_S):
-                    await lost.create_producer("topic")
+            with pytest.raises(ConnectionFailed, match=str(address)):
+                await eventually(
+                    lambda: lost.create_producer("topic"),
+                    timeout_s=TIMEOUT_S,
+                    ignoring=(OperationTimeout,),
+                )
 
 
 @pytest.mark.extended
