@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from types import FrameType
+
+from magnetar.runtime import clock
 
 ROOT = Path(__file__).parents[2]
 ROUNDS = 5
@@ -19,7 +21,8 @@ SENDS = (1 + COUNTS) * ROUNDS
 async def calls_per_message(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
     """Let each function send and await messages. Return the calls by `file:function`.
 
-    Timers add calls whenever they fire, so the lowest of several counts is returned.
+    Periodic tasks, which sleep on the clock, are left out. Other timers add calls whenever they
+    fire, so the lowest of several counts is returned.
     """
     await _send_rounds(sends)
     return min([await _count_once(sends) for _ in range(COUNTS)], key=Counter.total)
@@ -34,11 +37,11 @@ async def _send_rounds(sends: Sequence[Callable[[], Awaitable[object]]]) -> None
 
 
 async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
-    calls: Counter[tuple[str, str]] = Counter()
+    by_task: defaultdict[object, Counter[tuple[str, str]]] = defaultdict(Counter)
 
     def count(frame: FrameType, event: str, _argument: object) -> None:
         if event == "call":
-            calls[frame.f_code.co_filename, frame.f_code.co_name] += 1
+            by_task[asyncio.current_task()][frame.f_code.co_filename, frame.f_code.co_name] += 1
 
     before = sys.getprofile()
     sys.setprofile(count)
@@ -46,6 +49,9 @@ async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Count
         await _send_rounds(sends)
     finally:
         sys.setprofile(before)
+    calls = sum(
+        (one for one in by_task.values() if (clock.__file__, "sleep") not in one), Counter()
+    )
     found: Counter[str] = Counter()
     for (file, function), number in calls.items():
         found[f"{file.removeprefix(f'{ROOT}/')}:{function}"] += number / (len(sends) * ROUNDS)

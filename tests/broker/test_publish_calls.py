@@ -28,7 +28,7 @@ async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path, monke
 
         calls = await calls_per_message([partial(one.send, bytes(1_000)) for one in producers])
 
-    assert 10 < total(calls, "broker/") < 25  # 22, and more if the adds form smaller groups
+    assert 10 < total(calls, "broker/") < 23
     assert 0 < total(calls, "broker/topic/publishing/appending.py:count") < 0.5
     assert 10 < total(calls, "client/magnetar/sending/") < 26
     assert total(calls, "client/magnetar/sending/producer.py:_write") < 0.5
