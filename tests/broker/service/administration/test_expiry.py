@@ -389,17 +389,21 @@ async def test_a_share_group_is_listed_after_its_coordinator_was_loaded_without_
     assert [group.name for group in (await site.admin.groups.list()).groups] == ["g"]
 
 
-async def test_a_member_keeps_its_topic_until_it_has_found_its_coordinator_again(site):
+@both_kinds
+async def test_a_member_keeps_its_topic_until_it_has_found_its_coordinator_again(site, partitions):
+    spare = [f"spare-{number}" for number in range(8)]  # so that each broker checks some
     await site.stop("b2")
     async with kafka.connected(site.brokers["b1"].kafka_address) as raw:
-        for name in ("t", "spare"):
-            await raw.create(name)
+        for name in ("t", *spare):
+            await site.admin.topics.create(name, partitions)
         await raw.join_alone("g")
+        await site.start_broker("b2")
         await site.set(TOPICS)
-        for topic in site.loaded():
-            await site.brokers["b1"].broker.unload(topic)
+        for node in site.brokers.values():
+            for topic in [*node.broker.registry.all()]:
+                await node.broker.unload(topic)
         await site.scan(after_hours=12)
-        assert {"t", "spare"}.intersection(await site.topics()) == {"t"}
+        assert {"t", *spare}.intersection(await site.topics()) == {"t"}
 
 
 async def test_a_member_that_fetches_nothing_keeps_its_topic_for_a_period_after_it_leaves(site):
