@@ -12,7 +12,13 @@ from pathlib import Path
 from server.local.commands import ROOT
 from tests.programs import find, skip_for
 
-COMMITS = {"0.2.0": "01a0faf", "0.3.0": "946a2738", "0.4.0": "7faedef1", "0.5.0": "21ef4c90"}
+COMMITS = {
+    "0.2.0": "01a0faf",
+    "0.3.0": "946a2738",
+    "0.4.0": "7faedef1",
+    "0.5.0": "21ef4c90",
+    "0.6.0": "de18130a",
+}
 
 
 def missing_for_git(*commits: str) -> str | None:

@@ -78,7 +78,7 @@ def with_short_wait(folder: Path) -> dict[str, str]:
     return {"PYTHONPATH": f"{folder}:{tree_environment()['PYTHONPATH']}"}
 
 
-@pytest.mark.parametrize("release", ["0.5.0", "0.4.0", "0.3.0", "0.2.0"])
+@pytest.mark.parametrize("release", ["0.6.0", "0.5.0", "0.4.0", "0.3.0", "0.2.0"])
 def test_clients_continue_through_an_upgrade_and_the_way_back(
     tmp_path, caplog, monkeypatch, release
 ):

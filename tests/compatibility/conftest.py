@@ -19,7 +19,7 @@ SINCE_0_3 = pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
 
 @pytest.fixture(params=RELEASES)
 def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """Unpack a release's `data`, `expected.json`, `offer.json`, `sites` and `protocols`."""
+    """Unpack a release's `data`, `expected.json`, `sites` and `protocols`."""
     return unpack(request.param, tmp_path)
 
 

@@ -16,7 +16,7 @@ __all__ = ["url"]
 @pytest.mark.slow
 @pytest.mark.timeout(1_800)
 def test_each_program_still_runs(url, tmp_path):
-    releases.extract(releases.COMMITS["0.5.0"], tmp_path, "docs")
+    releases.extract(releases.COMMITS["0.6.0"], tmp_path, "docs")
     programs = {
         tmp_path / f"{page.parent.name}_{page.stem}_{number}.py": program
         for folder in ("cookbook", "reference/behaviour")
@@ -26,7 +26,7 @@ def test_each_program_still_runs(url, tmp_path):
         )
     }
 
-    assert len(programs) == 37
+    assert len(programs) == 33
     for file, program in programs.items():
         file.write_text(program)
         run(sys.executable, "-W", "error", str(file), url=url)

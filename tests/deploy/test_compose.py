@@ -19,7 +19,7 @@ from tests.releases import extract
 from tests.support.waiting import eventually_blocking
 
 RELEASE = "558ad10"
-LAST_RELEASE = "21ef4c90"
+LAST_RELEASE = "de18130a"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900), pytest.mark.usefixtures("images")]
 

@@ -17,7 +17,7 @@ from magnetar.cli.server_packages import SERVER_PACKAGES
 from server.local.commands import ROOT
 from server.local.process_cluster import ProcessCluster
 
-LAST_RELEASE: Final = ("0.5.0", "21ef4c90")
+LAST_RELEASE: Final = ("0.6.0", "de18130a")
 WITH_CLIENT: Final = {
     "magnetar": "",
     "kafka": " with Kafka's client",

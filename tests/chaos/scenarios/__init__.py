@@ -13,7 +13,7 @@ from tests.chaos.cluster import Feature, Layout
 from tests.chaos.scenarios import clients, crashes, disks, links, metadata, operations, sites
 from tests.chaos.site import Site
 
-RELEASE: Final = "21ef4c90fc6d7c17ee43b28ec94ccd729c11ab2d"
+RELEASE: Final = "de18130a3d2a843d0fe6934e80093466f0daea45"
 """The previous release."""
 
 
