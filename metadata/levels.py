@@ -171,7 +171,7 @@ DEAD_LETTER_POLICIES: Final = 15
 """The format version from which a policy overrides the dead-letter policies of consumers."""
 AUTOMATIC_RESIZING: Final = 15
 """The format version from which the leader resizes topics, and a resize records its reason."""
-LEVEL: Final = 15
+LEVEL: Final = 16
 """The newest format version that this release can read."""
 
 NO_BOUND: Final = 1 << 30
