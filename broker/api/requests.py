@@ -580,11 +580,6 @@ class OpenConsumer:
     """
     subscribed_ms: int = 0
     """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
-    skipped_messages: int = 0
-    """The number of stored messages that a new subscription skips, summed over all partitions.
-
-    The broker sets this field if this request created the subscription.
-    """
     layout_epoch: int = 0
     """The layout epoch that a reconnecting reader of a whole topic has been reading."""
     entry_formats: int = 0

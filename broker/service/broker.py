@@ -66,7 +66,6 @@ from magnetar.errors import (
 from magnetar.runtime.network import Address
 from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
-from magnetar.unread import NO_UNREAD
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import HTTP, ROCKETMQ, broker_at
 from metadata.levels import EXTENDED_FILTERS, FIFO_SUBSCRIPTIONS, GROUP_POLICIES
@@ -373,8 +372,7 @@ class Broker:
         opened = await self._locator.open(name)
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
         if request.subscribe_only and existing is not None and request.group_filters is None:
-            unread, existing.unread = existing.unread, NO_UNREAD
-            return PullResult(None, [], False, unread=unread)
+            return PullResult(None, [], False)
         has_policies = opening.is_group_member and self.format_level() >= GROUP_POLICIES
         if has_policies:
             opening = with_group_start(opening, opened.policies)

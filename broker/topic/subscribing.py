@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from broker.api.requests import (
-    InitialPosition,
     Joining,
     OnDeliveries,
     OnEnded,
@@ -37,7 +36,6 @@ from broker.topic.subscriptions.start import (
     kept_from,
     missing_subscription,
     start_of,
-    stored_messages,
 )
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.traffic import TrafficCounter
@@ -51,7 +49,6 @@ from magnetar.errors import (
     SubscriptionNotFound,
 )
 from magnetar.runtime.clock import Clock
-from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
 
 if TYPE_CHECKING:
@@ -105,18 +102,11 @@ class Subscribing:
         if request.joining is Joining.RECONNECTING and (self._topic.memory or not request.durable):
             request = replace(request, joining=Joining.MOVED)
         self._opening[request.subscription] = self._opening.get(request.subscription, 0) + 1
-        skipped = request.skipped_messages
         try:
             if request.subscription:
                 await self._cancel_expiry(request)
                 if not self._by_name.shown(request.subscription):
                     self.check_consumer_limit()  # a refused consumer must create no subscription
-                    if (
-                        request.start is None
-                        and start_of(request, self._log.managed.record.created_ms)
-                        is InitialPosition.LATEST
-                    ):
-                        skipped = await stored_messages(self._log)
                 subscription = await self._subscription_for(request)
             else:
                 subscription = await self._add_reader(request)
@@ -144,10 +134,8 @@ class Subscribing:
         if self._topic.closing:
             session.close()
             self._topic.refuse_if_closing()
-        session.skipped_messages = skipped
         if subscription.is_new and is_later_topic(request, self._log.managed.record.created_ms):
             session.missed_messages = self._log.messages_between(0, subscription.start)
-        session.unread, subscription.unread = subscription.unread, NO_UNREAD
         subscription.is_new = False
         return session
 
@@ -268,12 +256,12 @@ class Subscribing:
         """
         found = self._by_name.get(name)
         if found is None:
-            unread = self._topic.skipped.subscribing(name, floor) if durable else NO_UNREAD
+            if durable:
+                self._topic.skipped.subscribing(name, floor)
             found = self._make(
                 name, kind, floor, durable=durable, created_ms=created_ms or self._clock.wall_ms()
             )
             self._by_name[name] = found
-            found.unread = unread
             found.is_new = True
             self._topic.inactivity.used(name)
             created = SubscriptionCreated(name, kind, floor, found.created_ms)

@@ -28,7 +28,6 @@ The SDK, in reading order:
 - `testing`: fixtures and helpers for the tests of applications.
 - `interceptors`, `tracing`: hooks for each message, and OpenTelemetry spans.
 - `dead_letter`: the message properties that record why a message was dead-lettered.
-- `unread`: the warning that a first subscription has skipped unread messages.
 - `redrive`: moves dead letters back to their original topics.
 - `authentication`: client credentials.
 - `admin`: the administration client.

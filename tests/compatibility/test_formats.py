@@ -44,7 +44,7 @@ def schema(parent, path=""):
 
 
 @pytest.mark.parametrize("name", RELEASES)
-def test_the_grpc_schema_of_a_release_is_only_added_to(name):
+def test_the_grpc_schema_of_a_release_keeps_or_reserves_its_fields(name):
     released = FileDescriptorSet.FromString((HERE / f"{name}.binpb").read_bytes()).file
     today = [
         FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
@@ -53,7 +53,15 @@ def test_the_grpc_schema_of_a_release_is_only_added_to(name):
 
     before, now = ({one for file in files for one in schema(file)} for files in (released, today))
 
-    assert before and before - now == set()
+    reserved = {
+        (f".{message.name}", number)
+        for file in today
+        for message in file.message_type
+        for numbers in message.reserved_range
+        for number in range(numbers.start, numbers.end)
+    }
+
+    assert before and {one for one in before - now if (one[0], one[2]) not in reserved} == set()
 
 
 def binary_formats():

@@ -34,7 +34,7 @@ from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
 from metadata.subscriptions import SubscriptionRecord, SubscriptionRepository
 
-Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[int]]
+Subscribe = Callable[[PartitionedTopicRecord, OpenConsumer, Callable[[], bool]], Awaitable[None]]
 """A function that creates or changes a subscription in all partitions, as a consumer requests.
 
 Its third argument is a callback that returns True if another request has already made the change.
@@ -188,8 +188,8 @@ class TopicSubscriptions:
         ):
             return request
         topic.check_consumer_limit()
-        skipped = await self.subscribe(base, replace(request, subscription=own_name), fits)
-        return replace(request, joining=Joining.AGREED, skipped_messages=skipped)
+        await self.subscribe(base, replace(request, subscription=own_name), fits)
+        return replace(request, joining=Joining.AGREED)
 
     async def _require_existing(self, topic: Topic, subscription: str) -> None:
         """Raise SubscriptionNotFound unless the partition or its topic has the subscription."""

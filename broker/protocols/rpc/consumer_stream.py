@@ -92,10 +92,7 @@ class ConsumerStream:
                 keep_alive_ms=keep_alive_ms,
                 return_token=session.return_token if session.reports_begun else "",
                 acknowledgements_may_wait=session.acknowledgements_may_wait,
-                skipped_messages=session.skipped_messages,
                 missed_messages=session.missed_messages,
-                unread_messages=session.unread.messages,
-                unread_kept_until_ms=session.unread.kept_until_ms,
                 abort_epoch=session.abort_epoch,
             )
             self._writer.put(pb.ConsumeReply(opened=opened).SerializeToString())

@@ -97,8 +97,6 @@ class PullService:
             available=request.wait_only and bool(result.deliveries),
             group_filters=_group_filters(result.group_filters) if result.group_filters else None,
             needs_group_filters=result.needs_group_filters,
-            unread_messages=result.unread.messages,
-            unread_kept_until_ms=result.unread.kept_until_ms,
         ).SerializeToString()
 
     async def settle(self, frame: bytes, context: Context) -> bytes:

@@ -29,7 +29,7 @@ from broker.topic.state.subscription_name import group_of, member_of
 from broker.topic.subscriptions import broadcast_groups
 from broker.topic.subscriptions.agreement import agreed_settings
 from broker.topic.subscriptions.backlog import expire_messages, skip_target
-from broker.topic.subscriptions.start import kept_from, stored_messages
+from broker.topic.subscriptions.start import kept_from
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.errors import ConnectionFailed, ResourceInUse, SubscriptionNotFound
@@ -211,8 +211,7 @@ async def _prepare_subscribing(topic: Topic, proposal: Proposal) -> Prepared:
     broadcast_groups.check_free(proposal.subscription, topic.state.subscriptions)
     topic.subscribing.check_subscription_limit()
     floor = await kept_from(topic.log, proposal.initial, proposal.time_ms)
-    at_end = proposal.initial is InitialPosition.LATEST and not proposal.time_ms
-    return Prepared({"": floor}, skipped_messages=await stored_messages(topic.log) if at_end else 0)
+    return Prepared({"": floor})
 
 
 def _shown(topic: Topic, subscription: Subscription, proposal: Proposal) -> PartitionSubscription:

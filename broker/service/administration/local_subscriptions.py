@@ -124,7 +124,7 @@ class LocalSubscriptions:
         self._clock = clock
 
     async def create(
-        self, topic: str, subscription: str, start: Where = InitialPosition.Latest
+        self, topic: str, subscription: str, start: Where = InitialPosition.Earliest
     ) -> None:
         if not subscription:
             raise InvalidArgument("the subscription name is missing")

@@ -73,8 +73,6 @@ class Prepared:
     targets: Targets = field(default_factory=dict)
     subscriptions: tuple[PartitionSubscription, ...] = ()
     terminated: bool = False
-    skipped_messages: int = 0
-    """The number of stored messages that a new subscription will not receive."""
 
 
 class Removal(IntEnum):

@@ -107,7 +107,7 @@ class PartitionedOperations:
     async def run(
         self, topic: PartitionedTopicRecord, proposal: Proposal, planner: Planner | None = None
     ) -> int:
-        """Run an operation on all partitions. Return how many messages it discarded or skipped.
+        """Run an operation on all partitions. Return how many messages it discarded.
 
         If a partition refuses the operation in the prepare step, that partition's error is raised
         and nothing changes. A failure after the commit raises ConnectionFailed, and the operation
@@ -169,7 +169,7 @@ class PartitionedOperations:
             reason=plan.reason,
         )
         await self._operations.replace(operation, decided)
-        return await self._finish(decided) + sum(one.skipped_messages for one in plan.partitions)
+        return await self._finish(decided)
 
     async def _plan(self, topic: PartitionedTopicRecord, proposal: Proposal) -> Plan:
         partitions = await self.prepare(topic, proposal)

@@ -38,7 +38,7 @@ class RoutedSubscriptions:
         self._subscribing = subscribing
 
     async def create(
-        self, topic: str, subscription: str, start: Where = InitialPosition.Latest
+        self, topic: str, subscription: str, start: Where = InitialPosition.Earliest
     ) -> None:
         await self._refuse_id(topic, start)
         if (whole := await self._operations.topic(topic)) and not isinstance(start, MessageId):

@@ -38,15 +38,14 @@ class Subscribing:
 
     async def join(
         self, topic: PartitionedTopicRecord, request: OpenConsumer, is_done: Callable[[], bool]
-    ) -> int:
+    ) -> None:
         """Create or update the subscription on all partitions for a joining consumer.
 
         A consumer joins each partition separately, but the change is needed only once. Nothing is
         done if `is_done`, called under the subscription's lock, returns true.
 
-        Return the number of stored messages that a new subscription skips. Raises
-        SubscriptionNotFound if a consumer reconnects to a deleted subscription, or any error from
-        `agreed_settings`.
+        Raises SubscriptionNotFound if a consumer reconnects to a deleted subscription, or any error
+        from `agreed_settings`.
         """
         proposal = Proposal(
             kind=OperationKind.SUBSCRIBE,
@@ -58,9 +57,7 @@ class Subscribing:
             settings=settings_of(request, topic.name),
             joining=request.joining,
         )
-        return await self._operations.run(
-            topic, proposal, partial(self._plan_joining, request, is_done)
-        )
+        await self._operations.run(topic, proposal, partial(self._plan_joining, request, is_done))
 
     async def leave(self, topic: str, subscription: str, member: str) -> None:
         """Delete the subscription from all partitions, at the request of a connected consumer.

@@ -32,7 +32,6 @@ from magnetar.errors import (
     MagnetarError,
     Unauthorized,
 )
-from magnetar.unread import NO_UNREAD
 from serverlib.runtime.cycles import free_when_unused
 
 SPARE_BEGUN = 64
@@ -117,8 +116,6 @@ class ConsumerSession(Consumer):
         "host",
         "missed_messages",
         "return_token",
-        "skipped_messages",
-        "unread",
         "whole_topic",
     )
 
@@ -149,9 +146,7 @@ class ConsumerSession(Consumer):
         self.whole_topic = request.whole_topic
         self.return_token = ""
         """With `reports_begun`, what the client presents to resume this session."""
-        self.skipped_messages = self.missed_messages = 0
-        self.unread = NO_UNREAD
-        """The stored messages before the start, if this consumer created the subscription."""
+        self.missed_messages = 0
 
     @property
     def topic(self) -> str:

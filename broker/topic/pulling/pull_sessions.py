@@ -37,7 +37,6 @@ from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.together import all_done
 from magnetar.errors import ConsumerBusy, InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.runtime.clock import Clock
-from magnetar.unread import NO_UNREAD, UnreadMessages
 
 MAX_NAME_BYTES = 1024
 SWEEP_S = 1.0
@@ -58,7 +57,6 @@ class PullResult:
     """The filters of the members here, if the request had `group_filters`."""
     needs_group_filters: bool = False
     """Whether the member must give the filters of all partitions before it gets messages."""
-    unread: UnreadMessages = NO_UNREAD
 
     def undelivered(self, *, will_pull: bool = False) -> None:
         """Redeliver the messages, because the response did not reach the client."""
@@ -138,7 +136,7 @@ class PullSessions:
         if request.subscribe_only:
             consumer = await self._host.open_consumer(opening, lambda _: None, lambda _: None)
             consumer.close()
-            return PullResult(None, [], False, unread=consumer.unread)
+            return PullResult(None, [], False)
         if self.calls >= self.limits.calls:
             raise ConsumerBusy(
                 f"too many pull calls are waiting on {self._host.name}: the limit is"

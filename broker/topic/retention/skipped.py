@@ -1,4 +1,7 @@
-"""Keeps the unread messages that a topic's first subscription has skipped, for a limited time."""
+"""Keeps the unread messages that a topic's first subscription has skipped, for a limited time.
+
+Pulsar's clients, and the SDK up to 0.6, ask for the latest position even if their user did not.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,6 @@ from broker.topic.state.subscription_name import SEPARATOR
 from ledger.offload.waiting import short_wait
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
-from magnetar.unread import NO_UNREAD, UnreadMessages
 
 if TYPE_CHECKING:
     from broker.topic.topic import Topic
@@ -41,29 +43,21 @@ class SkippedMessages:
             with suppress(MagnetarError), short_wait():  # `subscribing` then keeps all of them
                 await self._topic.log.first_stored_ordinal()
 
-    def subscribing(self, name: str, floor: int) -> UnreadMessages:
+    def subscribing(self, name: str, floor: int) -> None:
         """Keep what a new durable subscription skips. Call this just before it is added."""
         topic = self._topic
         if not self._is_unsubscribed or not (holds := topic.holds.of_kind(FIRST_SUBSCRIPTION)):
-            return NO_UNREAD
+            return
         start = max(holds[0].ordinal, self._first_stored)
         if start >= floor or not (count := topic.log.messages_between(start, floor)):
-            return NO_UNREAD
+            return
         self._keep(start, floor)
-        kept = [skipped for skipped in self._kept(start) if skipped.first < floor]
-        kept_from = kept[0].first if kept else floor
-        if ended := topic.log.messages_between(start, kept_from):
-            _log.warning(
-                "%s: %d message(s) that earlier subscriptions have skipped too are no longer kept",
-                topic.name,
-                ended,
-            )
-        if ended == count:
-            return NO_UNREAD
-        unread = UnreadMessages(count - ended, kept[0].until_ms)
-        subscription, _, member = name.partition(SEPARATOR)
-        _log.warning("%s", unread.warning(topic.name, subscription, member))
-        return unread
+        _log.info(
+            "%s: the first subscription, %r, starts after %d message(s) that nobody has received",
+            topic.name,
+            name.partition(SEPARATOR)[0],
+            count,
+        )
 
     def hold(self) -> Hold | None:
         """Return the hold on the skipped messages whose time has not ended."""

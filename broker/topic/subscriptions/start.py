@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from broker.api.requests import InitialPosition, Joining, OpenConsumer
 from broker.topic.log.topic_log import TopicLog
-from magnetar.errors import MagnetarError, SubscriptionNotFound
+from magnetar.errors import SubscriptionNotFound
 
 
 def start_of(request: OpenConsumer, topic_created_ms: int) -> InitialPosition:
@@ -34,14 +32,6 @@ async def kept_from(log: TopicLog, initial: InitialPosition, time_ms: int = 0) -
     if log.compacted_run is not None and initial is InitialPosition.EARLIEST and time_ms <= 0:
         return log.compacted_run.start  # an ordinary consumer moves on to the log when it attaches
     return (await log.locate(None, initial, time_ms))[1]
-
-
-async def stored_messages(log: TopicLog) -> int:
-    """Return the number of messages that the topic stores, or 0 if the log cannot be read."""
-    with suppress(MagnetarError):  # unreadable old messages must not make subscribing fail
-        _, first = await log.locate(None, InitialPosition.EARLIEST, 0)
-        return log.messages_between(first, log.end_ordinal)
-    return 0
 
 
 def missing_subscription(topic: str, name: str) -> SubscriptionNotFound:

@@ -93,7 +93,6 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from magnetar.unread import NO_UNREAD
 from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
 from tenants.group_policies import DeadLetterRule
@@ -220,7 +219,6 @@ class Subscription:
 
         It is None unless the subscription was created for all partitions of a partitioned topic.
         """
-        self.unread = NO_UNREAD
         self.is_new = False
         """Whether this broker created the subscription, and no consumer has joined yet."""
         self.deleted = False

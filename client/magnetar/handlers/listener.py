@@ -140,13 +140,6 @@ class Listener:
         self._consumer = await self._subscribe()
         self._consumer.poison_guard.for_handlers = True
         self._context = copy_context()
-        if skipped := self._consumer._skipped_messages:
-            _log.warning(
-                "%s: the new subscription skips the topic's %d stored message(s); to handle them,"
-                " create it with initial_position=InitialPosition.Earliest, or seek it back now",
-                self.name,
-                skipped,
-            )
         self._fetching = asyncio.get_running_loop().create_task(
             self._fetch(self._consumer), name=f"magnetar listener {self.name}"
         )

@@ -244,10 +244,6 @@ class MultiTopicConsumer(Consumer):
         owner = self._members.links.get(message.entry.topic_name)
         return owner is not None and self._merged.end is None and owner._can_acknowledge(message)
 
-    @property
-    def _skipped_messages(self) -> int:
-        return sum(one._skipped_messages for one in self._members.links.values())
-
     # Settling.
 
     def acknowledge(

@@ -54,7 +54,6 @@ from magnetar.receiving.transactional_acknowledgements import (
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
-from magnetar.unread import UnreadMessages
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 
@@ -215,13 +214,6 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def _can_acknowledge(self, message: Message) -> bool:
         return self._end is None and message.entry.topic_name == self._queue.topic_name
-
-    @property
-    def _skipped_messages(self) -> int:
-        return self._skipped
-
-    def _warn_of_unread(self, unread: UnreadMessages) -> None:
-        self._options.warn_of_unread(self.topic, unread)
 
     def share_window(self, links: int) -> None:
         chosen = self._options.receiver_queue_size is not None

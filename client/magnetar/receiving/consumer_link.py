@@ -32,7 +32,6 @@ from magnetar.receiving.offer import Offer
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.writer_schemas import checked_schema, writer_schemas
 from magnetar.topic import TopicName
-from magnetar.unread import UnreadMessages
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.frames import Delivered, decode_deliveries
@@ -89,7 +88,6 @@ class ConsumerLink(KeptLink):
         self._at_end_of_topic = False
         self._acknowledgements_may_wait = False
         """Whether the broker currently allows acknowledgements to be delayed for grouping."""
-        self._skipped = 0
         self._held_up = ""
         """The broker's explanation of why it cannot read the next messages, or an empty string."""
         self.must_exist = False
@@ -426,9 +424,6 @@ class ConsumerLink(KeptLink):
         self._queue.chunks.expand(request)
         return request.SerializeToString()
 
-    def _warn_of_unread(self, unread: UnreadMessages) -> None:
-        """Log that the subscription has skipped messages. A reader has no subscription."""
-
     def _opened(self, frame: bytes) -> bool:
         reply = _parsed(frame)
         if not reply.HasField("opened"):
@@ -438,11 +433,6 @@ class ConsumerLink(KeptLink):
         self._unchecked = None
         if self._writers is not None:
             self._writers.clear()
-        self._skipped += reply.opened.skipped_messages
-        if reply.opened.unread_messages:
-            self._warn_of_unread(
-                UnreadMessages(reply.opened.unread_messages, reply.opened.unread_kept_until_ms)
-            )
         if reply.opened.missed_messages:
             _log.warning(
                 "%s: %d message(s) were deleted before the pattern consumer found this topic; set a"

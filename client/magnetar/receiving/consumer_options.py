@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -19,7 +18,6 @@ from magnetar.receiving.receive_queue import check_size
 from magnetar.redelivery_backoff import Backoffs, Delay, RedeliveryBackoff, backoff_of
 from magnetar.schema import Schema, check_schema
 from magnetar.topic import TopicName
-from magnetar.unread import UnreadMessages
 from magnetar.wire import broker_pb2 as pb
 
 SHARED_QUEUE_SIZE = 1000
@@ -37,8 +35,6 @@ _TYPES = {
 }
 _HOLDS = {None: pb.HOLD_DEFAULT, True: pb.HOLD, False: pb.PASS}
 
-_log = logging.getLogger(__name__)
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConsumerOptions:
@@ -46,7 +42,7 @@ class ConsumerOptions:
 
     subscription_name: str
     consumer_type: ConsumerType = ConsumerType.Exclusive
-    initial_position: InitialPosition = InitialPosition.Latest
+    initial_position: InitialPosition = InitialPosition.Earliest
     consumer_name: str = ""
     receiver_queue_size: int | None = None
     negative_ack_redelivery_delay_ms: int = 1000
@@ -140,11 +136,6 @@ class ConsumerOptions:
         if self.receiver_queue_size is None and self.is_shared:
             return SHARED_QUEUE_SIZE
         return self.receiver_queue_size
-
-    def warn_of_unread(self, topic: str, unread: UnreadMessages) -> None:
-        """Log that this subscription has skipped messages that nobody has read."""
-        member = self.consumer_name if self.consumer_type is ConsumerType.Broadcast else ""
-        _log.warning("%s", unread.warning(topic, self.subscription_name, member))
 
     def open_request(self) -> pb.OpenConsumer:
         """Return the request that opens the subscription, without the topic."""

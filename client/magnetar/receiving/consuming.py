@@ -193,13 +193,6 @@ class Consumer(Closable, Generic[Value]):
     def _can_acknowledge(self, message: Message) -> bool:
         """Return True only if `acknowledge` would not raise an error. Any thread may call this."""
 
-    @property
-    @abstractmethod
-    def _skipped_messages(self) -> int:
-        """The number of messages that a newly created subscription skipped by starting at the
-        topic's end.
-        """
-
     # Settling.
 
     @abstractmethod

@@ -33,7 +33,6 @@ from magnetar.receiving.transactional_acknowledgements import Group
 from magnetar.receiving.writer_schemas import checked_schema, decoder_of, writer_schemas
 from magnetar.schema import Schema
 from magnetar.topic import TopicName
-from magnetar.unread import UnreadMessages
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
 from magnetar.wire.frames import Delivered
@@ -131,7 +130,7 @@ class PullLog:
             return pb.ReceiveRequest(consumer=opening, subscribe_only=True).SerializeToString()
 
         try:
-            reply = await self._calls.call(
+            await self._calls.call(
                 "Receive",
                 request,
                 _reply_of,
@@ -141,10 +140,6 @@ class PullLog:
         except (ConsumerBusy, InvalidArgument, Unauthorized) as error:
             if isinstance(error, IncompatibleSchema):
                 raise
-        else:
-            if reply.unread_messages:
-                unread = UnreadMessages(reply.unread_messages, reply.unread_kept_until_ms)
-                self._options.warn_of_unread(self.topic, unread)
 
     async def exchange_filters(self, filters: Iterable[tuple[str, str]]) -> set[tuple[str, str]]:
         """Join as a group member, and return the tags and expressions of the partition's members.

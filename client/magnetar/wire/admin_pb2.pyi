@@ -6391,9 +6391,7 @@ class PrepareOperationReply(_message.Message):
     TARGETS_FIELD_NUMBER: _builtins.int
     SUBSCRIPTIONS_FIELD_NUMBER: _builtins.int
     TERMINATED_FIELD_NUMBER: _builtins.int
-    SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     terminated: _builtins.bool
-    skipped_messages: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
@@ -6407,11 +6405,10 @@ class PrepareOperationReply(_message.Message):
         targets: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         subscriptions: _abc.Iterable[Global___PartitionSubscription] | None = ...,
         terminated: _builtins.bool = ...,
-        skipped_messages: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "skipped_messages", b"skipped_messages", "subscriptions", b"subscriptions", "targets", b"targets", "terminated", b"terminated"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "subscriptions", b"subscriptions", "targets", b"targets", "terminated", b"terminated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

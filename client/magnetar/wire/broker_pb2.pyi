@@ -1536,11 +1536,8 @@ class ConsumerOpened(_message.Message):
     KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     RETURN_TOKEN_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGEMENTS_MAY_WAIT_FIELD_NUMBER: _builtins.int
-    SKIPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     MISSED_MESSAGES_FIELD_NUMBER: _builtins.int
     ABORT_EPOCH_FIELD_NUMBER: _builtins.int
-    UNREAD_MESSAGES_FIELD_NUMBER: _builtins.int
-    UNREAD_KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
     consumer_id: _builtins.int
     topic: _builtins.str
     consumer_name: _builtins.str
@@ -1555,19 +1552,12 @@ class ConsumerOpened(_message.Message):
     """No delivery depends on this consumer's acknowledgements, so the client may batch them briefly.
     The broker sends `acknowledge_at_once` when that changes.
     """
-    skipped_messages: _builtins.int
-    """If this request created the subscription, the number of stored messages before its start."""
     missed_messages: _builtins.int
     """If the topic is newer than the pattern subscription, the number of its messages that were
     deleted before this request.
     """
     abort_epoch: _builtins.int
     """The current ConsumeReply.abort_epoch, with `follows_aborts`."""
-    unread_messages: _builtins.int
-    """For the first consumer of a topic's first subscription: the unread messages before its start,
-    and the time until which the topic keeps them.
-    """
-    unread_kept_until_ms: _builtins.int
     def __init__(
         self,
         *,
@@ -1577,15 +1567,12 @@ class ConsumerOpened(_message.Message):
         keep_alive_ms: _builtins.int = ...,
         return_token: _builtins.str = ...,
         acknowledgements_may_wait: _builtins.bool = ...,
-        skipped_messages: _builtins.int = ...,
         missed_messages: _builtins.int = ...,
         abort_epoch: _builtins.int = ...,
-        unread_messages: _builtins.int = ...,
-        unread_kept_until_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "missed_messages", b"missed_messages", "return_token", b"return_token", "skipped_messages", b"skipped_messages", "topic", b"topic", "unread_kept_until_ms", b"unread_kept_until_ms", "unread_messages", b"unread_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "acknowledgements_may_wait", b"acknowledgements_may_wait", "consumer_id", b"consumer_id", "consumer_name", b"consumer_name", "keep_alive_ms", b"keep_alive_ms", "missed_messages", b"missed_messages", "return_token", b"return_token", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2123,17 +2110,12 @@ class ReceiveReply(_message.Message):
     AVAILABLE_FIELD_NUMBER: _builtins.int
     GROUP_FILTERS_FIELD_NUMBER: _builtins.int
     NEEDS_GROUP_FILTERS_FIELD_NUMBER: _builtins.int
-    UNREAD_MESSAGES_FIELD_NUMBER: _builtins.int
-    UNREAD_KEPT_UNTIL_MS_FIELD_NUMBER: _builtins.int
     consumer_name: _builtins.str
     end_of_topic: _builtins.bool
     available: _builtins.bool
     """See ReceiveRequest.wait_only."""
     needs_group_filters: _builtins.bool
     """No message is delivered until those of all partitions are given."""
-    unread_messages: _builtins.int
-    """With `subscribe_only`; see ConsumerOpened."""
-    unread_kept_until_ms: _builtins.int
     @_builtins.property
     def error(self) -> Global___Error: ...
     @_builtins.property
@@ -2152,12 +2134,10 @@ class ReceiveReply(_message.Message):
         available: _builtins.bool = ...,
         group_filters: Global___GroupFilters | None = ...,
         needs_group_filters: _builtins.bool = ...,
-        unread_messages: _builtins.int = ...,
-        unread_kept_until_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "group_filters", b"group_filters"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error", "group_filters", b"group_filters", "needs_group_filters", b"needs_group_filters", "unread_kept_until_ms", b"unread_kept_until_ms", "unread_messages", b"unread_messages"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["available", b"available", "consumer_name", b"consumer_name", "deliveries", b"deliveries", "end_of_topic", b"end_of_topic", "error", b"error", "group_filters", b"group_filters", "needs_group_filters", b"needs_group_filters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

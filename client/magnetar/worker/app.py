@@ -10,7 +10,7 @@ from typing import TypeVar, Unpack
 
 from magnetar.argument_range import check_range
 from magnetar.client import Client
-from magnetar.enums import ConsumerType, InitialPosition
+from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Listener
 from magnetar.handlers.sigterm import sigterm_event
@@ -81,8 +81,7 @@ class App:
         otherwise JSON. A plain function runs in a thread, and an `async def` in the event loop.
 
         A message is acknowledged when the handler returns, and retried if the handler raises or the
-        payload cannot be decoded. The subscription is `Shared`, and a new one starts at the
-        earliest message.
+        payload cannot be decoded. The subscription is `Shared` by default.
 
         Args:
             topics: A topic name, a list of names, or a compiled pattern.
@@ -225,7 +224,6 @@ class App:
     def _binder(
         self, topics: Topics, subscription: str, options: HandlerOptions, outputs: Outputs | None
     ) -> Callable[[Function], Function]:
-        options.setdefault("initial_position", InitialPosition.Earliest)
         check_options(subscription, options)
         chosen = chosen_topics(topics, None)
         if outputs is not None:

@@ -69,12 +69,13 @@ async def _list(call: Call) -> Listed:
     "PUT", SUBSCRIPTION, "subscriptions.create", body=NewSubscription | None, query=Replicated
 )
 async def _create(call: Call) -> None:
-    """Create a subscription; without a body it starts after the last message."""
+    """Create a subscription; without a body it starts at the earliest message."""
     name = call.path["subscription"]
     if properties := call.body and call.body.properties:
         check_changeable(call.broker.format_level())
         changed_properties((), properties, "subscription")
-    await _of(call).create(call.topic, name, place_of(call.body, call.topic))
+    start = InitialPosition.Earliest if call.body is None else place_of(call.body, call.topic)
+    await _of(call).create(call.topic, name, start)
     if properties:
         await _of(call).replace_properties(call.topic, name, properties)
     if call.query.replicated:

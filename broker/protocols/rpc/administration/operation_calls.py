@@ -41,7 +41,7 @@ class OperationCalls:
             raise NotSupported(f"this broker does not support the operation: {error}") from error
         prepared = await self._here.prepare(request.topic, proposal)
         reply.targets.update(prepared.targets)
-        reply.terminated, reply.skipped_messages = prepared.terminated, prepared.skipped_messages
+        reply.terminated = prepared.terminated
         for one in prepared.subscriptions:
             reply.subscriptions.add(
                 name=one.name,
@@ -92,9 +92,7 @@ class RemoteOperations:
             )
             for one in reply.subscriptions
         )
-        return Prepared(
-            dict(reply.targets), subscriptions, reply.terminated, reply.skipped_messages
-        )
+        return Prepared(dict(reply.targets), subscriptions, reply.terminated)
 
     async def apply(self, topic: str, key: str, operation_id: str) -> int:
         request = pb.ApplyOperationRequest(topic=topic, key=key, operation_id=operation_id)

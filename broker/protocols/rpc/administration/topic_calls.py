@@ -154,7 +154,7 @@ class TopicCalls:
     async def CreateSubscription(
         self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply
     ) -> None:
-        start = where_of(request.start) if request.HasField("start") else InitialPosition.Latest
+        start = where_of(request.start) if request.HasField("start") else InitialPosition.Earliest
         await self._for(request).subscriptions.create(request.topic, request.subscription, start)
 
     async def ListSubscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
