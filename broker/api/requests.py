@@ -604,6 +604,8 @@ class OpenConsumer:
     """If true, its backlog only says whether a pull is full, so that each entry needs a check."""
     is_group_member: bool = False
     """If true, this pull consumer may have its own filter, and may change the order in use."""
+    replace_filter: bool = False
+    """If true, the filter may replace a wider one although the subscription has a backlog."""
     hash_ranges: HashRanges | None = None
     """The only keys that a key-shared consumer gets, or an exclusive one that is not durable."""
     allows_out_of_order: bool = False

@@ -4,6 +4,7 @@ The size of a filter is limited, and syntax errors show their position. Evaluati
 its cost is bounded by the size of the expression.
 
 - `message_filter`: a consumer's complete filter.
+- `inclusion`: whether one filter accepts all that another does.
 - `tags`: parses a list of tags.
 - `expression`: the syntax tree of an expression.
 - `lexer`: splits an expression into tokens.
@@ -13,7 +14,15 @@ its cost is bounded by the size of the expression.
 - `like`: matches LIKE patterns.
 """
 
+from broker.selector.inclusion import includes
 from broker.selector.lexer import FilterSyntaxError
 from broker.selector.message_filter import AnyFilter, MessageFilter, parse_filter, texts_of
 
-__all__ = ["AnyFilter", "FilterSyntaxError", "MessageFilter", "parse_filter", "texts_of"]
+__all__ = [
+    "AnyFilter",
+    "FilterSyntaxError",
+    "MessageFilter",
+    "includes",
+    "parse_filter",
+    "texts_of",
+]

@@ -377,6 +377,7 @@ class Client(Handling, Closable):
         on_active_changed: OnActiveChanged | None = None,
         filter: str = "",
         tags: str = "*",
+        replace_filter: bool = False,
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
         read_compacted: bool = False,
@@ -394,7 +395,8 @@ class Client(Handling, Closable):
             pattern: Subscribes to all matching topics of one namespace, including topics created
                 later. The syntax is RE2, as in `persistent://tenant/namespace/orders-.*`.
             consumer_type: How the consumers of the subscription share its messages.
-            initial_position: Where a new subscription starts. An existing one keeps its position.
+            initial_position: Where a new subscription starts, by default at the earliest stored
+                message. An existing one keeps its position.
                 With a pattern, topics that are created later start at their first message.
             consumer_name: By default the broker assigns a name. Each broadcast consumer needs a
                 name of its own.
@@ -422,6 +424,8 @@ class Client(Handling, Closable):
                 match as acknowledged. The default selects all messages.
             tags: The tags to select, such as `A || B`. Messages that do not match are treated as
                 acknowledged. The default selects all messages.
+            replace_filter: Whether `filter` and `tags` may discard messages of the backlog that the
+                subscription's current filter accepts. By default, that raises InvalidArgument.
             interceptors: Interceptors for this consumer. They run after those of the client.
             replicate_subscription_state_enabled: Whether the subscription's position is replicated
                 to the other clusters.
@@ -459,6 +463,7 @@ class Client(Handling, Closable):
                 batch_receive_policy=batch_receive_policy,
                 filter=filter,
                 tags=tags,
+                replace_filter=replace_filter,
                 on_active_changed=on_active_changed,
                 interceptors=chain,
                 ack_grouping_time_ms=ack_grouping_time_ms,
@@ -597,6 +602,7 @@ class Client(Handling, Closable):
         dead_letter_policy: DeadLetterPolicy | None = None,
         filter: str = "",
         tags: str = "*",
+        replace_filter: bool = False,
         schema: Schema[Value] | None = None,
     ) -> PullConsumer[Value]:
         """Create a consumer that receives messages only when it calls `PullConsumer.pull`.
@@ -623,6 +629,7 @@ class Client(Handling, Closable):
                 deliveries.
             filter: An SQL condition on message properties, as for `subscribe`.
             tags: The tags to select, as for `subscribe`.
+            replace_filter: Whether the filter may discard a backlog, as for `subscribe`.
             schema: Decodes the payloads for `Message.value`; see `magnetar.schema`.
 
         Returns:
@@ -648,6 +655,7 @@ class Client(Handling, Closable):
             dead_letter_policy=dead_letter_policy,
             filter=filter,
             tags=tags,
+            replace_filter=replace_filter,
             schema=schema,
         )
         return await self._open(

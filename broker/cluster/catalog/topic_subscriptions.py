@@ -215,5 +215,12 @@ def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
     if request.is_group_member and found.delete_record is not None:
         return True  # each partition follows the settings of its members
     wanted = settings_of(request, topic.name)
-    agreed = agreed_settings(found.settings, found, request.kind, wanted, request.joining)
+    agreed = agreed_settings(
+        found.settings,
+        found,
+        request.kind,
+        wanted,
+        request.joining,
+        replace_filter=request.replace_filter,
+    )
     return found.delete_record is not None and agreed == found.settings

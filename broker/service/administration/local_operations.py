@@ -219,7 +219,12 @@ def _shown(topic: Topic, subscription: Subscription, proposal: Proposal) -> Part
         subscription.settings
         if proposal.settings is None
         else agreed_settings(
-            subscription.settings, subscription, proposal.type, proposal.settings, proposal.joining
+            subscription.settings,
+            subscription,
+            proposal.type,
+            proposal.settings,
+            proposal.joining,
+            replace_filter=proposal.replace_filter,
         )
     )
     return PartitionSubscription(

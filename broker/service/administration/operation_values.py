@@ -49,6 +49,7 @@ class Proposal:
     settings: SubscriptionSettings | None = None
     """The subscription settings requested by a joining consumer. None if no consumer is joining."""
     joining: Joining = Joining.NEW
+    replace_filter: bool = False
     is_automatic: bool = False
     """Whether the leader proposes the resize, so that it must harm no client."""
 

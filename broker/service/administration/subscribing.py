@@ -56,6 +56,7 @@ class Subscribing:
             type=request.kind,
             settings=settings_of(request, topic.name),
             joining=request.joining,
+            replace_filter=request.replace_filter,
         )
         await self._operations.run(topic, proposal, partial(self._plan_joining, request, is_done))
 

@@ -50,6 +50,7 @@ async def attach(
         refuse_if_busy(subscription, request.kind, host, limits)
         check_hash_ranges(subscription, request)
         await subscription.store_settings(settings_after_joining(subscription, request))
+        subscription.filter.mark_chosen()
         if not subscription.consumers:
             await positioning.choose_log(request)
         mode = subscription.mode_for(request.kind, has_ranges=request.hash_ranges is not None)
@@ -153,7 +154,12 @@ def settings_after_joining(
     if request.is_group_member:
         wanted = with_existing_policy(wanted, subscription.settings)
     settings = subscription.group_members.settings_with(request, wanted) or agreed_settings(
-        subscription.settings, subscription, request.kind, wanted, request.joining
+        subscription.settings,
+        subscription,
+        request.kind,
+        wanted,
+        request.joining,
+        replace_filter=request.replace_filter,
     )
     check_read_compacted(request, settings)
     if subscription.overrides and (request.kind, settings) != _OF_A_QUEUE:

@@ -11,10 +11,11 @@ Consumers may differ in what the policy `dead_letter_policies` overrides.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 
 from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
-from broker.selector import FilterSyntaxError, parse_filter
+from broker.selector import FilterSyntaxError, includes, parse_filter
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.subscription_options import dead_letter_name, failures_block_keys
 from broker.topic.subscriptions.view import SubscriptionView
@@ -74,11 +75,14 @@ def agreed_settings(
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     joining: Joining,
+    *,
+    replace_filter: bool = False,
 ) -> SubscriptionSettings:
     """Return the settings that the subscription would have after this consumer joins.
 
     Raises:
-        InvalidArgument: The settings conflict, and the consumer is reconnecting.
+        InvalidArgument: The settings conflict, and the consumer is reconnecting. Or its filter
+            could discard a backlog, and `replace_filter` is false.
         ConnectionFailed: Only disconnected consumers use conflicting settings, so a retry may
             succeed.
         ConsumerBusy: The settings conflict in any other case.
@@ -89,6 +93,8 @@ def agreed_settings(
         wanted = with_existing_policy(wanted, current)
     rule = subscription.dead_letter_rule
     if not subscription.in_use and joining is Joining.NEW:
+        if not replace_filter:
+            _refuse_narrower_filter(subscription, current, wanted)
         is_rolled_out = rule is not None and 0 < rule.max_deliveries == current.max_deliveries
         # An old worker that restarts must not undo a rolling update.
         return replace(wanted, max_deliveries=current.max_deliveries) if is_rolled_out else wanted
@@ -119,6 +125,26 @@ def agreed_settings(
         f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
         " same settings as its other consumers"
         + (", or set the policy dead_letter_policies" if has.startswith(_OF_DEAD_LETTERS) else "")
+    )
+
+
+def _refuse_narrower_filter(
+    subscription: SubscriptionView, current: SubscriptionSettings, wanted: SubscriptionSettings
+) -> None:
+    if (current.tags, current.expression) == (wanted.tags, wanted.expression):
+        return
+    if not subscription.claimed_backlog:
+        return
+    with suppress(FilterSyntaxError):  # stored by a version with a larger syntax
+        new, old = (parse_filter(one.tags, one.expression) for one in (wanted, current))
+        if includes(new, old):
+            return
+    raise InvalidArgument(
+        f"the new filter could discard a backlog: subscription {group_of(subscription.name)!r} has"
+        f" {_filter_text(current)}, and up to {subscription.claimed_backlog:,} message(s) wait in"
+        f" {subscription.topic_name}, of which {_filter_text(wanted)} would acknowledge those that"
+        " do not match; use a reader or another subscription, or allow that with replace_filter"
+        " (--replace-filter)"
     )
 
 

@@ -382,6 +382,11 @@ class Subscription:
         return max(0, behind - self.cursor.acknowledged_above_floor)
 
     @property
+    def claimed_backlog(self) -> int:
+        """The backlog, or 0 if the subscription still waits for its first consumer's filter."""
+        return self.backlog_messages if self.filter.is_chosen else 0
+
+    @property
     def lag_totals(self) -> LagTotals:
         dispatcher = self.dispatcher
         acknowledged = self.acknowledging.acknowledged_messages + dispatcher.filtered_messages
@@ -832,6 +837,10 @@ class Subscription:
         self.dispatcher.assume_sent_below(self._log.end_ordinal)
         if not replicated:
             self.dead_letter_recovery.start()
+            # Up to release 0.6, only acknowledgements show that a consumer has chosen no filter.
+            # Those of a replicated subscription may come from a peer, whose filter is unknown.
+            if self.cursor.floor > self.start or self.cursor.acknowledged_above_floor:
+                self.filter.is_chosen = True
         self.group_members.loaded()
         self.expected.loaded()
 

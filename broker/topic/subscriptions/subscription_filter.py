@@ -22,6 +22,8 @@ class SubscriptionFilter:
         self._subscription = subscription
         self.tags = ""
         self.expression = ""
+        self.is_chosen = False
+        """Whether a consumer has chosen the filter, or has chosen to have none."""
 
     def compiled(self) -> MessageFilter | None:
         """Parse the stored filter. Return None if there is none. Raises FilterSyntaxError."""
@@ -29,9 +31,17 @@ class SubscriptionFilter:
 
     def restore(self, record: FilterSet) -> None:
         self.tags, self.expression = record.tags, record.expression
+        self.is_chosen = True
+
+    def mark_chosen(self) -> None:
+        """Store that a consumer has joined with this filter."""
+        if not self.is_chosen:
+            self.is_chosen = True
+            if self._subscription.durable:
+                self._subscription.store(self.snapshot())
 
     def snapshot(self) -> list[StateRecord]:
-        """Return the filter's state record, or [] if there is no filter."""
-        if not self.tags and not self.expression:
+        """Return the filter's state record, or [] if no consumer has chosen it."""
+        if not self.is_chosen:
             return []
         return [FilterSet(self._subscription.name, self.tags, self.expression)]

@@ -42,6 +42,9 @@ class SubscriptionView(DispatchHost, Protocol):
     def settings(self) -> SubscriptionSettings: ...
 
     @property
+    def claimed_backlog(self) -> int: ...
+
+    @property
     def dead_letter_target(self) -> str: ...
 
     @property

@@ -53,6 +53,7 @@ class ConsumerOptions:
     batch_receive_policy: BatchReceivePolicy | None = None
     filter: str = ""
     tags: str = "*"
+    replace_filter: bool = False
     on_active_changed: OnActiveChanged | None = None
     interceptors: tuple[ConsumerInterceptor, ...] = ()
     ack_grouping_time_ms: int | None = None
@@ -150,6 +151,7 @@ class ConsumerOptions:
             consumer_name=self.consumer_name,
             filter=self.filter,
             tags=self.tags,
+            replace_filter=self.replace_filter,
             hold_failed_keys=pb.FIFO if self.fifo else _HOLDS[self.hold_failed_keys],
             replicate_subscription=self.replicated,
             whole_topic=self.whole_topic,

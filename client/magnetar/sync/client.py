@@ -227,6 +227,7 @@ class Client(Closable):
         on_active_changed: Callable[[Consumer, bool], object] | None = None,
         filter: str = "",
         tags: str = "*",
+        replace_filter: bool = False,
         interceptors: Sequence[Interceptor] = (),
         replicate_subscription_state_enabled: bool = False,
         read_compacted: bool = False,
@@ -265,6 +266,7 @@ class Client(Closable):
                     on_active_changed=callback,
                     filter=filter,
                     tags=tags,
+                    replace_filter=replace_filter,
                     interceptors=interceptors,
                     schema=schema,
                 )
@@ -328,6 +330,7 @@ class Client(Closable):
         dead_letter_policy: DeadLetterPolicy | None = None,
         filter: str = "",
         tags: str = "*",
+        replace_filter: bool = False,
         schema: Schema[Value] | None = None,
     ) -> PullConsumer[Value]:
         """Create a blocking `PullConsumer`, which receives messages only when it calls `pull`.
@@ -349,6 +352,7 @@ class Client(Closable):
                     dead_letter_policy=dead_letter_policy,
                     filter=filter,
                     tags=tags,
+                    replace_filter=replace_filter,
                     schema=schema,
                 )
             )

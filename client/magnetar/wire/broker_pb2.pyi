@@ -1409,6 +1409,7 @@ class OpenConsumer(_message.Message):
     SCHEMA_FIELD_NUMBER: _builtins.int
     FOLLOWS_ABORTS_FIELD_NUMBER: _builtins.int
     IS_GROUP_MEMBER_FIELD_NUMBER: _builtins.int
+    REPLACE_FILTER_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1472,6 +1473,8 @@ class OpenConsumer(_message.Message):
     """For Receive: the subscription is a consumer group of RocketMQ. The policies rocketmq_group_*
     choose its order and start, and its members may have different filters.
     """
+    replace_filter: _builtins.bool
+    """The filter may replace a wider one although the subscription has a backlog."""
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1517,10 +1520,11 @@ class OpenConsumer(_message.Message):
         schema: Global___SchemaInfo | None = ...,
         follows_aborts: _builtins.bool = ...,
         is_group_member: _builtins.bool = ...,
+        replace_filter: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "follows_aborts", b"follows_aborts", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "is_group_member", b"is_group_member", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "follows_aborts", b"follows_aborts", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "is_group_member", b"is_group_member", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replace_filter", b"replace_filter", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

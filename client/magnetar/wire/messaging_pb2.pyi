@@ -253,6 +253,7 @@ class ReceiveRequest(_message.Message):
     TAGS_FIELD_NUMBER: _builtins.int
     MAX_DELIVERIES_FIELD_NUMBER: _builtins.int
     DEAD_LETTER_TOPIC_FIELD_NUMBER: _builtins.int
+    REPLACE_FILTER_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     max_messages: _builtins.int
@@ -276,6 +277,8 @@ class ReceiveRequest(_message.Message):
     """The number of failed deliveries after which a message becomes a dead letter. 0 means no limit."""
     dead_letter_topic: _builtins.str
     """Empty means TOPIC-SUBSCRIPTION-dead."""
+    replace_filter: _builtins.bool
+    """Allows `filter` and `tags` to discard a backlog that the subscription's filter accepts."""
     def __init__(
         self,
         *,
@@ -292,10 +295,11 @@ class ReceiveRequest(_message.Message):
         tags: _builtins.str = ...,
         max_deliveries: _builtins.int = ...,
         dead_letter_topic: _builtins.str = ...,
+        replace_filter: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "filter", b"filter", "initial_position", b"initial_position", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_deliveries", b"max_deliveries", "max_messages", b"max_messages", "subscription", b"subscription", "tags", b"tags", "topic", b"topic", "type", b"type", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "filter", b"filter", "initial_position", b"initial_position", "lease_ms", b"lease_ms", "max_bytes", b"max_bytes", "max_deliveries", b"max_deliveries", "max_messages", b"max_messages", "replace_filter", b"replace_filter", "subscription", b"subscription", "tags", b"tags", "topic", b"topic", "type", b"type", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

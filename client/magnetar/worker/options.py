@@ -40,6 +40,7 @@ class HandlerOptions(TypedDict, total=False):
     dead_letter_policy: DeadLetterPolicy | None
     filter: str
     tags: str
+    replace_filter: bool
     interceptors: Sequence[Interceptor]
     replicate_subscription_state_enabled: bool
     read_compacted: bool

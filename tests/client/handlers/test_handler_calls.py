@@ -177,25 +177,6 @@ def test_a_blocking_handler_can_stop_its_listener(url, call):
         assert watcher.admin.subscriptions.stats("t", "s").backlog_messages == 0
 
 
-@pytest.mark.parametrize("partitions", [0, 2])
-async def test_a_new_subscription_warns_how_many_messages_it_skips(partitions, caplog):
-    async def handle(_message):
-        pass
-
-    async with place() as here:
-        await here.create("t", partitions)
-        await publish(here.client, ["a", "b", "c"])
-        here.client.on("t", "late")(handle)
-        here.client.on("t", "early", initial_position=EARLIEST)(handle)
-        here.client.on("empty", "s")(handle)
-        for _ in range(2):
-            await here.client.start_listeners()
-            await here.client.stop_listeners()
-
-    (warning,) = [text for text in caplog.messages if "new subscription skips" in text]
-    assert warning.startswith("t (late): the new subscription skips the topic's 3 stored")
-
-
 @pytest.mark.parametrize(
     ("answer", "problem"),
     [(bytes(6 << 20), "MessageTooLarge"), ("text", "not str"), (Reply(b"", {"n": 1}), "Invalid")],

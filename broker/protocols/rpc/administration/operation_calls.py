@@ -35,6 +35,7 @@ class OperationCalls:
                 type=SubscriptionKind(request.type),
                 settings=_settings_of(request.settings) if request.HasField("settings") else None,
                 joining=Joining(request.joining),
+                replace_filter=request.replace_filter,
                 is_automatic=request.automatic,
             )
         except ValueError as error:
@@ -77,6 +78,7 @@ class RemoteOperations:
             time_ms=proposal.time_ms,
             type=proposal.type,
             joining=proposal.joining,
+            replace_filter=proposal.replace_filter,
             automatic=proposal.is_automatic,
             settings=None if proposal.settings is None else _settings_message(proposal.settings),
         )

@@ -17,6 +17,7 @@ from magnetar.cli.messaging.subscribing import (
     Latest,
     MaxDeliveries,
     Name,
+    ReplaceFilter,
     Subscription,
     SubscriptionType,
     dead_letter_policy,
@@ -63,6 +64,7 @@ def consume(
     latest: Latest = False,
     filter: Filter = "",
     tags: Tags = "*",
+    replace_filter: ReplaceFilter = False,
     output: OutputFormat = Format.TABLE,
     details: Details = None,
     raw: Raw = False,
@@ -89,6 +91,7 @@ def consume(
             initial_position=InitialPosition.Latest if latest else InitialPosition.Earliest,
             filter=filter,
             tags=tags,
+            replace_filter=replace_filter,
         ) as consumer,
     ):
         warn_of_new_topics(client, topics or (), began_ms, may_be_patterns=True, is_consumer=True)

@@ -15,6 +15,7 @@ from magnetar.cli.messaging.subscribing import (
     Latest,
     MaxDeliveries,
     Name,
+    ReplaceFilter,
     Subscription,
     SubscriptionType,
     dead_letter_policy,
@@ -51,6 +52,7 @@ def pull(
     latest: Latest = False,
     filter: Filter = "",
     tags: Tags = "*",
+    replace_filter: ReplaceFilter = False,
     output: OutputFormat = Format.TABLE,
     details: Details = None,
     raw: Raw = False,
@@ -77,6 +79,7 @@ def pull(
             initial_position=InitialPosition.Latest if latest else InitialPosition.Earliest,
             filter=filter,
             tags=tags,
+            replace_filter=replace_filter,
         ) as puller,
     ):
         if not _print(puller, count, wait_ms, printer):

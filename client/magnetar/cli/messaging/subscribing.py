@@ -51,6 +51,13 @@ HoldFailedKeys = Annotated[
         help="Make later messages of a key wait for one that failed. Default: only for key-shared."
     ),
 ]
+ReplaceFilter = Annotated[
+    bool,
+    typer.Option(
+        "--replace-filter",
+        help="Allow --filter and --tags to discard messages from the subscription's backlog.",
+    ),
+]
 MaxDeliveries = Annotated[
     int,
     typer.Option(

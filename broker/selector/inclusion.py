@@ -1,0 +1,57 @@
+"""Decides from their form whether one filter accepts every message that another accepts."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from broker.selector.expression import And, Compare, Comparison, Expression, In, Literal, Or
+from broker.selector.message_filter import MessageFilter
+
+
+def includes(wide: MessageFilter | None, narrow: MessageFilter | None) -> bool:
+    """Return whether `wide` is certain to match all that `narrow` does. None matches everything."""
+    if wide is None or narrow is None:
+        return wide is None
+    if wide.tags is not None and (narrow.tags is None or not narrow.tags <= wide.tags):
+        return False
+    if wide.expression is None or narrow.expression is None:
+        return wide.expression is None
+
+    @cache  # without it, nested conditions take exponential time
+    def implies(given: Expression, then: Expression) -> bool:
+        if given == then:
+            return True
+        if isinstance(given, Or):
+            return all(implies(one, then) for one in given.operands)
+        if isinstance(then, And):
+            return all(implies(given, one) for one in then.operands)
+        return (
+            (isinstance(given, And) and any(implies(one, then) for one in given.operands))
+            or (isinstance(then, Or) and any(implies(given, one) for one in then.operands))
+            or (isinstance(then, In) and _chooses_among(given, then))
+            or (
+                isinstance(given, Compare) and isinstance(then, Compare) and _is_beyond(given, then)
+            )
+        )
+
+    return implies(narrow.expression, wide.expression)
+
+
+def _is_beyond(given: Compare, then: Compare) -> bool:
+    """Return whether both set a numeric bound on the same side, and `given` is the stricter."""
+    match given.right, then.right:
+        case Literal(int() | float() as strict), Literal(int() | float() as loose):
+            signs = {given.sign, then.sign}
+            return given.left == then.left and (
+                (signs <= {Comparison.ABOVE, Comparison.AT_LEAST} and strict > loose)
+                or (signs <= {Comparison.BELOW, Comparison.AT_MOST} and strict < loose)
+            )
+    return False
+
+
+def _chooses_among(given: Expression, choice: In) -> bool:
+    if isinstance(given, In):
+        return given.operand == choice.operand and set(given.options) <= set(choice.options)
+    if isinstance(given, Compare) and given.sign is Comparison.EQUAL:
+        return given.left == choice.operand and given.right in choice.options
+    return False
