@@ -399,6 +399,16 @@ def masks_by_entry(positions: Sequence[MessagePosition]) -> dict[tuple[int, int]
     return found
 
 
+class StoredRun(NamedTuple):
+    """Messages of one entry that have consecutive sequence ids."""
+
+    first_sequence_id: int
+    messages: int
+    ledger_id: int
+    entry_id: int
+    first_index: int
+
+
 @dataclass(slots=True)
 class Receipt:
     """The result of publishing one batch.
@@ -426,6 +436,8 @@ class Receipt:
     Each item is (first sequence id, message count, ledger id, entry id). Entries with gaps in their
     sequence ids cannot be described this way, and are left out.
     """
+    repeats: tuple[StoredRun, ...] = ()
+    """The messages that equal stored ones, unless `entry_id` locates all. `error` spares them."""
     first_ordinal: int = field(default=-1, compare=False)
     """The ordinal of the batch's first message, or -1 for a duplicate or a delayed batch."""
     request: Any = field(default=None, compare=False)
@@ -510,6 +522,8 @@ class Access:
     `strict_ids` relies on both. The caller waits for `rate_debt_s` instead. For the same reason,
     the session is congested while it has `held` batches.
     """
+    compares_repeats: bool = True
+    """If false, a stored sequence id is enough to confirm a batch, as in Kafka and Pulsar."""
     limits_payloads: Callable[[TopicPolicies], bool] = lambda _policies: True
     """Returns whether a size limit below the default also applies before compression."""
 

@@ -852,6 +852,7 @@ class Error(_message.Message):
     OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
     PARTITION_MISSING_FIELD_NUMBER: _builtins.int
     INCOMPATIBLE_SCHEMA_FIELD_NUMBER: _builtins.int
+    SEQUENCE_CONFLICT_FIELD_NUMBER: _builtins.int
     code: Global___ErrorCode.ValueType
     message: _builtins.str
     """A description of the problem and its remedy, for people."""
@@ -865,6 +866,8 @@ class Error(_message.Message):
     """Set with TOPIC_NOT_FOUND if the topic exists, but not the partition."""
     incompatible_schema: _builtins.bool
     """Set with INVALID_ARGUMENT if the topic refuses the schema."""
+    sequence_conflict: _builtins.bool
+    """Set with INVALID_ARGUMENT if a sequence id was skipped, or is stored with another message."""
     def __init__(
         self,
         *,
@@ -874,10 +877,11 @@ class Error(_message.Message):
         owner_address: _builtins.str = ...,
         partition_missing: _builtins.bool = ...,
         incompatible_schema: _builtins.bool = ...,
+        sequence_conflict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "incompatible_schema", b"incompatible_schema", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address", "partition_missing", b"partition_missing"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "incompatible_schema", b"incompatible_schema", "last_sequence_id", b"last_sequence_id", "message", b"message", "owner_address", b"owner_address", "partition_missing", b"partition_missing", "sequence_conflict", b"sequence_conflict"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1233,6 +1237,7 @@ class Receipt(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     SCHEDULED_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    REPEATS_FIELD_NUMBER: _builtins.int
     first_sequence_id: _builtins.int
     count: _builtins.int
     ledger_id: _builtins.int
@@ -1245,6 +1250,13 @@ class Receipt(_message.Message):
     def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPart]:
         """For duplicates that were first sent in different batches: their positions, where known."""
 
+    @_builtins.property
+    def repeats(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredPart]:
+        """The messages that were compared with stored ones, and are equal. If set, it replaces `parts`.
+        With an error, only the other messages have failed. Without one, a message that has no position
+        was taken for a repeat without a comparison.
+        """
+
     def __init__(
         self,
         *,
@@ -1255,10 +1267,11 @@ class Receipt(_message.Message):
         error: Global___Error | None = ...,
         scheduled: _builtins.bool = ...,
         parts: _abc.Iterable[Global___StoredPart] | None = ...,
+        repeats: _abc.Iterable[Global___StoredPart] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "error", b"error", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id", "parts", b"parts", "scheduled", b"scheduled"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "error", b"error", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id", "parts", b"parts", "repeats", b"repeats", "scheduled", b"scheduled"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1266,7 +1279,7 @@ Global___Receipt: _TypeAlias = Receipt  # noqa: Y015
 
 @_typing.final
 class StoredPart(_message.Message):
-    """An entry whose messages have consecutive sequence ids."""
+    """Messages of one entry that have consecutive sequence ids."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1274,10 +1287,13 @@ class StoredPart(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     LEDGER_ID_FIELD_NUMBER: _builtins.int
     ENTRY_ID_FIELD_NUMBER: _builtins.int
+    FIRST_INDEX_FIELD_NUMBER: _builtins.int
     first_sequence_id: _builtins.int
     count: _builtins.int
     ledger_id: _builtins.int
     entry_id: _builtins.int
+    first_index: _builtins.int
+    """The batch index of the first message. It is 0 in Receipt.parts."""
     def __init__(
         self,
         *,
@@ -1285,10 +1301,11 @@ class StoredPart(_message.Message):
         count: _builtins.int = ...,
         ledger_id: _builtins.int = ...,
         entry_id: _builtins.int = ...,
+        first_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "entry_id", b"entry_id", "first_index", b"first_index", "first_sequence_id", b"first_sequence_id", "ledger_id", b"ledger_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
