@@ -11,6 +11,7 @@ Modules, in reading order:
 - `resolver`: combines cluster, namespace and topic policies into a topic's effective policies
 - `policy_view`: reads the stored and the effective policies for display
 - `administration`: changes tenants, namespaces and policies
+- `default_retention`: gives a topic the default retention of Kafka, RocketMQ or MQTT
 - `expiry_periods`: notes when the deletion of unused topics and subscriptions was turned on
 - `tenant_limits`: changes and caches the limits of whole tenants
 - `permissions`: grants and revokes permissions

@@ -46,7 +46,9 @@ def _kept(policies: TopicPolicies) -> dict[str, float]:
         "retention applies while there is no subscription": not (
             is_limited and policies.expires_unsubscribed
         ),
-        "Kafka's groups no longer keep unread messages": not (is_limited and (age_ms or evicts)),
+        "Kafka's groups no longer keep unread messages": not (
+            is_limited and (policies.set_retention_ms or evicts)
+        ),
         "retention deletes compacted values": not (is_limited and policies.expires_compacted),
         "the time to live is shorter": policies.message_ttl_ms or inf,
         "expired messages no longer become dead letters": policies.dead_letter_expired,

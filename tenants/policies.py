@@ -46,6 +46,15 @@ The policy's own field then has their maximum. This one counts only while that i
 keep it when they change the policy.
 """
 EXPIRY_SUSPENDED: Final = "expiry_suspended"
+RETENTION_FOR_KAFKA: Final = "retention_for_kafka"
+RETENTION_FOR_ROCKETMQ: Final = "retention_for_rocketmq"
+RETENTION_FOR_MQTT: Final = "retention_for_mqtt"
+DEFAULT_RETENTION_MINUTES: Final = {
+    RETENTION_FOR_KAFKA: 7 * 24 * 60,
+    RETENTION_FOR_ROCKETMQ: 72 * 60,
+    RETENTION_FOR_MQTT: 24 * 60,
+}
+"""The retention that each of these policies gives a topic for which none is set."""
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -285,7 +294,8 @@ class TopicPolicies:
         PolicyGroup.RETENTION,
         0,
         "How long acknowledged messages are kept, counted from when they were published; -1 means"
-        " forever. If it is not set at any level, only `retention_bytes` applies.",
+        " forever. If it is not set at any level, `retention_bytes` applies, or else the default"
+        " of Kafka, RocketMQ or MQTT.",
         minimum=UNLIMITED,
         maximum=INT64_MAX // 60_000,
     )
@@ -467,7 +477,7 @@ class TopicPolicies:
     )
     clear_backlog_drops_delayed: bool = _setting(
         PolicyGroup.BACKLOG,
-        False,
+        True,
         "Whether clearing a subscription's backlog also drops the delayed messages that are not"
         " due yet. Other subscriptions still get them.",
         local=True,
@@ -714,6 +724,26 @@ class TopicPolicies:
         False,
         "Whether shared subscriptions deliver the messages of a higher `priority` first.",
     )
+    retention_for_kafka: bool = _setting(
+        PolicyGroup.PROTOCOLS,
+        False,
+        "Whether messages stay for at least seven days if no retention is set. The first Kafka"
+        " client that writes or reads the topic turns it on, unless it is set at some level.",
+    )
+    retention_for_rocketmq: bool = _setting(
+        PolicyGroup.PROTOCOLS,
+        False,
+        "Whether messages stay for at least 72 hours if no retention is set. The first RocketMQ"
+        " client that writes or reads the topic turns it on, unless it is set at some level.",
+    )
+    retention_for_mqtt: bool = _setting(
+        PolicyGroup.PROTOCOLS,
+        False,
+        "Whether messages stay for a day if no retention is set, and are then deleted even if the"
+        " topic has no subscription. MQTT turns it on in a topic that has never had a message,"
+        " unless it is set at some level.",
+        local=True,
+    )
     mqtt_joins_amq_topic: bool = _setting(
         PolicyGroup.PROTOCOLS,
         False,
@@ -776,6 +806,8 @@ class TopicPolicies:
 
     This is computed from the policies, and cannot be set.
     """
+    default_retention_minutes: int = 0
+    """The retention that applies because none is set, or 0. This field is computed too."""
     set_for_topic: frozenset[str] = dataclasses.field(default=frozenset(), compare=False)
     """The names of the policies that are set on the topic itself rather than inherited.
 
@@ -836,6 +868,11 @@ class TopicPolicies:
     @property
     def retention_ms(self) -> float:
         """The maximum age of acknowledged messages, or infinity if there is no age limit."""
+        return self.default_retention_minutes * MINUTE_MS or self.set_retention_ms
+
+    @property
+    def set_retention_ms(self) -> float:
+        """Like `retention_ms`, but without a protocol's default, which must end no hold."""
         if self.kept_by_size and not self.retention_minutes:
             return math.inf
         unlimited = self.retention_minutes == UNLIMITED
@@ -858,12 +895,13 @@ class TopicPolicies:
     @property
     def expires_compacted(self) -> bool:
         """Whether retention deletes messages even if they are the latest of their keys."""
-        return self.retention_deletes_compacted and bool(self.retention_ms)
+        return self.retention_deletes_compacted and bool(self.set_retention_ms)
 
     @property
     def expires_unsubscribed(self) -> bool:
         """Whether retention deletes the messages of a topic without subscriptions."""
-        return bool(self.retention_minutes) and not self.keeps_unsubscribed
+        is_mqtt = self.retention_for_mqtt and self.default_retention_minutes
+        return bool(self.retention_minutes or is_mqtt) and not self.keeps_unsubscribed
 
     @property
     def expires_topic(self) -> bool:
@@ -910,14 +948,29 @@ class TopicPolicies:
         return dataclasses.replace(
             policies,
             kept_by_size=by_size,
+            default_retention_minutes=default_retention_minutes(
+                {**self._retention_values(), **changes}
+            ),
             deduplication_is_set="deduplication" in changes,
             set_for_topic=set_for_topic,
             set_anywhere=self.set_anywhere.union(changes),
         )
 
+    def _retention_values(self) -> dict[str, PolicyValue]:
+        names = ("retention_minutes", "retention_bytes", *DEFAULT_RETENTION_MINUTES)
+        return {name: getattr(self, name) for name in names if not self.is_default(name)}
+
     def is_default(self, name: str) -> bool:
         """Return whether a policy has its default value, and is not set to that either."""
         return name not in self.set_anywhere and getattr(self, name) == _BY_NAME[name].default
+
+
+def default_retention_minutes(values: Mapping[str, PolicyValue]) -> int:
+    """Return the longest default retention that the set policies ask for, or 0 if one is set."""
+    if "retention_minutes" in values or values.get("retention_bytes", UNLIMITED) != UNLIMITED:
+        return 0
+    asked = (minutes for name, minutes in DEFAULT_RETENTION_MINUTES.items() if values.get(name))
+    return max(asked, default=0)
 
 
 def _settings() -> Iterable[Setting]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from magnetar.admin.values import EffectivePolicy, PolicyValue
@@ -11,7 +12,14 @@ from magnetar.topic import TopicName
 from metadata.levels import LEVEL
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
-from tenants.policies import SETTINGS, Level, TopicPolicies, checked_from_store, in_force
+from tenants.policies import (
+    SETTINGS,
+    Level,
+    TopicPolicies,
+    checked_from_store,
+    default_retention_minutes,
+    in_force,
+)
 
 DEFAULT: Final = "default"
 """The name that is shown as a policy's source if the cluster, the namespace and the topic all leave
@@ -84,9 +92,13 @@ class PolicyView:
         if namespace is not None:
             levels[Level.NAMESPACE] = await self.of_namespace(*namespace)
         levels = {level: in_force(one, self._format_level) for level, one in levels.items()}
+        merged = {name: value for level in sorted(levels) for name, value in levels[level].items()}
+        defaults = self._defaults
+        if minutes := default_retention_minutes(merged):
+            defaults = replace(defaults, retention_minutes=minutes)
         found = []
         for setting in SETTINGS:
-            value: PolicyValue = getattr(self._defaults, setting.name)
+            value: PolicyValue = getattr(defaults, setting.name)
             source = DEFAULT
             for level in sorted(levels):
                 if setting.name in levels[level]:

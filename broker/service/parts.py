@@ -109,6 +109,7 @@ from metadata.levels import EVENTS, SteadyLevel
 from metadata.tenant_usage import UsageReports
 from metadata.topics import TopicRepository
 from serverlib.background_work import BackgroundWork
+from tenants.default_retention import DefaultRetention
 from tenants.tenant_limits import TenantLimitsCache
 
 _log = logging.getLogger(__name__)
@@ -165,6 +166,7 @@ class BrokerParts:
         self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
         self.metadata_cache = CachedStore(store)
         self.cached_topics = CachedTopics(self.metadata_cache, context.resolver)
+        self.default_retention = DefaultRetention(store, context.resolver)
         self.catalog = TopicCatalog(
             store,
             self.metadata_cache,
@@ -507,6 +509,7 @@ class BrokerParts:
             counters,
             self._common_level,
             self.schemas.check_no_schema,
+            self.default_retention,
         )
         self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))
         self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))

@@ -57,7 +57,8 @@ _NOT_PER_PORT = {
     "It changes an admin call, which gRPC and REST share.": "clear_backlog_drops_delayed",
     "It is an option of one protocol.": """
         mqtt_joins_amq_topic kafka_delay_headers kafka_replication_factor kafka_configs
-        rocketmq_group_order rocketmq_group_start""",
+        rocketmq_group_order rocketmq_group_start retention_for_kafka retention_for_rocketmq
+        retention_for_mqtt""",
 }
 NOT_PER_PORT = {name: why for why, names in _NOT_PER_PORT.items() for name in names.split()}
 """The reason why a setting has no check."""

@@ -93,7 +93,7 @@ class Groups(TopicFeature):
     def holds(self) -> Iterator[Hold]:
         policies = self._topic.policies
         evicts = policies.backlog_quota_policy is BacklogQuotaPolicy.EVICT_OLDEST
-        keeps = not (policies.retention_ms or evicts)  # K6
+        keeps = not (policies.set_retention_ms or evicts)  # K6
         offsets = self.translation.floors()
         for name, position in self.positions.items():
             offsets[name] = min(position.offset, offsets.get(name, position.offset))

@@ -19,6 +19,7 @@ from broker.topic.topic_state import TopicState
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
+from tenants.default_retention import DefaultRetention
 from tenants.policies import TopicPolicies
 
 
@@ -66,3 +67,4 @@ class MqttContext:
     level: Callable[[], int]
     check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
     """Raises IncompatibleSchema if the topic refuses producers without a schema."""
+    default_retention: DefaultRetention

@@ -24,7 +24,9 @@ from broker.topic.retention.owed import Owed
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import MagnetarError
+from magnetar.topic import TopicName
 from metadata.levels import QUEUES
+from tenants.policies import RETENTION_FOR_MQTT
 
 if TYPE_CHECKING:
     from broker.features.mqtt.coordinator import MqttCoordinator
@@ -55,6 +57,14 @@ class Mqtt(TopicFeature):
 
             self.coordinator = MqttCoordinator(self._topic, self.store, self._context)
         return self.coordinator
+
+    async def limit_retention(self) -> None:
+        """Give a new topic MQTT's default retention. One with messages keeps what it has."""
+        topic = self._topic
+        is_new = not (topic.log.has_had_messages or topic.schedule.count)
+        if is_new and topic.policies.is_default("retention_minutes"):
+            name = TopicName.parse(topic.name)
+            await self._context.default_retention.turn_on(RETENTION_FOR_MQTT, name)
 
     @property
     def connections(self) -> int:
@@ -157,6 +167,7 @@ class Mqtt(TopicFeature):
         A cluster without MQTT clients then has the retained messages too.
         """
         if not self._has_records:
+            await self.limit_retention()
             await self.open_coordinator().store_position()
             self._has_records = True
 

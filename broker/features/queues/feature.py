@@ -166,7 +166,7 @@ class Queues(TopicFeature):
         if topic.compactor.needed_from is not None:
             return
         is_unread = topic.holds.of_kind(holds.FIRST_SUBSCRIPTION)
-        if is_unread and not topic.policies.retention_ms and topic.memory is None:
+        if is_unread and not topic.policies.set_retention_ms and topic.memory is None:
             moved = StartMoved(min(floor, topic.holds.kept_from(holds.FIRST_SUBSCRIPTION)))
             topic.log.offsets.apply(moved)
             topic.write_state(moved, lambda _error: None)

@@ -32,6 +32,7 @@ from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName
 from serverlib.runtime.cycles import free_when_unused
 from tenants.acl_index import DESCRIBE
+from tenants.policies import RETENTION_FOR_KAFKA
 
 MAX_NAME_CHARACTERS: Final = 240
 """This leaves room for the suffix of a partition."""
@@ -121,6 +122,10 @@ class Client:
     async def describe_authorized(self, name: TopicName) -> TopicDescription:
         """Describe a topic for a request that was authorized, and needs no right to describe."""
         return await self.requests.describe(SYSTEM, name)
+
+    async def keep_records(self, name: TopicName) -> None:
+        """Give a topic that the client writes or reads Kafka's default retention."""
+        await self.broker.parts.default_retention.turn_on(RETENTION_FOR_KAFKA, name)
 
     async def refused(self, names: Iterable[str], acl_operation: str) -> set[str]:
         """Return those of the topics for which the client has neither this ACL nor a grant."""

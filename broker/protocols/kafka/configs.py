@@ -27,9 +27,11 @@ from tenants.kafka_cleanup import (
 )
 from tenants.kafka_replicas import replication_factor
 from tenants.policies import (
+    DEFAULT_RETENTION_MINUTES,
     INT64_MAX,
     MINUTE_MS,
     OLD_MAX_MESSAGE_SIZE_BYTES,
+    RETENTION_FOR_KAFKA,
     SETTINGS,
     UNLIMITED,
     PolicyValue,
@@ -37,7 +39,7 @@ from tenants.policies import (
 )
 
 STORED: Final = "kafka_configs"
-DEFAULT_RETENTION_MINUTES: Final = 7 * 24 * 60
+KAFKA_RETENTION_MINUTES: Final = DEFAULT_RETENTION_MINUTES[RETENTION_FOR_KAFKA]
 RETENTION_POLICIES: Final = frozenset({"retention_minutes", "retention_bytes"})
 MAX_MESSAGE_BYTES: Final = "max.message.bytes"
 COMPACTION_THRESHOLD_BYTES: Final = 64 << 20
@@ -70,8 +72,7 @@ def _same(policy: str) -> _Mapped:
 
 
 def _retention_ms(policies: TopicPolicies) -> int:
-    is_limited = policies.retention_minutes and policies.retention_ms < math.inf
-    return int(policies.retention_ms) if is_limited else UNLIMITED
+    return int(policies.retention_ms) if policies.retention_ms < math.inf else UNLIMITED
 
 
 def max_batch_bytes(policies: TopicPolicies) -> int:
@@ -189,7 +190,7 @@ def changes_for(
     old, new = _mapped_policies(before), _mapped_policies(after)
     changes |= {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
     if changes.get("retention_minutes", 0) is None and not inherits_retention:
-        changes["retention_minutes"] = DEFAULT_RETENTION_MINUTES
+        changes["retention_minutes"] = KAFKA_RETENTION_MINUTES
     changes.update(tiering.changes_for(before, after, has_store))
     return changes | _cleanup_changes(before, after, own)
 
@@ -242,7 +243,7 @@ def all_configs(policies: TopicPolicies) -> dict[str, str]:
     lags_ms = {name: getattr(policies, policy) for name, policy in LAG_POLICIES.items()}
     derived |= {name: str(lag_ms) for name, lag_ms in lags_ms.items() if lag_ms}
     if "delete" not in (own := in_effect(policies)).get(CLEANUP_POLICY, "delete"):
-        derived["retention.ms"] = str(DEFAULT_RETENTION_MINUTES * MINUTE_MS)  # it has no effect
+        derived["retention.ms"] = str(KAFKA_RETENTION_MINUTES * MINUTE_MS)  # it has no effect
     limit = {MAX_MESSAGE_BYTES: derived[MAX_MESSAGE_BYTES]}
     return _DEFAULTS | derived | tiering.derived(policies) | own | limit
 
@@ -252,11 +253,13 @@ def without_own(policies: TopicPolicies, own: Container[str]) -> dict[str, str]:
     now, defaults = (
         all_configs(policies),
         {
-            "retention.ms": str(DEFAULT_RETENTION_MINUTES * MINUTE_MS),
+            "retention.ms": str(KAFKA_RETENTION_MINUTES * MINUTE_MS),
             "retention.bytes": str(UNLIMITED),
             CLEANUP_POLICY: "delete",
         },
     )
+    if policies.is_default("retention_minutes") and not policies.kept_by_size:
+        now["retention.ms"] = defaults["retention.ms"]  # as soon as a client writes or reads
     return {name: default if name in own else now[name] for name, default in defaults.items()}
 
 

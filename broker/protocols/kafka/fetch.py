@@ -40,6 +40,7 @@ from magnetar.concurrency.timeouts import timeout_at
 from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from tenants.acl_index import DESCRIBE
+from tenants.policies import RETENTION_FOR_KAFKA
 
 FULL_FETCH_EPOCHS: Final = (0, -1)
 """A fetch with such an epoch names all its partitions, whatever its session is (KIP-227)."""
@@ -405,12 +406,24 @@ class Fetches:
         fetchers = await self._open_authorized(
             (name, wanted.index) for name, wanted, _, _ in unopened
         )
+        await self._keep_records(fetchers)
         for name, wanted, partitions, place in unopened:
             if isinstance(fetcher := fetchers[name, wanted.index], Exception):
                 partitions[place] = FetchedPartition(wanted.index, code_of(fetcher, READING))
             else:
                 partitions[place] = Read(name, fetcher, wanted, ready)
         return plan
+
+    async def _keep_records(self, fetchers: dict[Key, Fetcher | Exception]) -> None:
+        """Turn on Kafka's default retention. If that fails, the next fetch tries again."""
+        client = self._client
+        topics = {
+            topic: None
+            for (topic, _), fetcher in fetchers.items()
+            if isinstance(fetcher, Fetcher) and fetcher.policies.is_default(RETENTION_FOR_KAFKA)
+        }
+        if topics:
+            await concurrently(topics, lambda topic: client.keep_records(client.name_of(topic)))
 
     def _results(self, plan: Plan) -> list[FetchedTopic]:
         """Encode the results, and keep the idle reads for the next fetch."""

@@ -245,6 +245,7 @@ class ShareSessions:
                 )
         name = topic.partition(key[1])
         partition = await broker.shares.partition(name)
+        await client.keep_records(name)
         # These matter only if an administrator has deleted the subscription since the heartbeat.
         initial, start_time_ms = call.configs.start(broker.clock.wall_ms())
         request = OpenConsumer(

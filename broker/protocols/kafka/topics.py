@@ -27,7 +27,7 @@ from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
 from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE, DESCRIBE_CONFIGS
 from tenants.kafka_replicas import replication_factor
-from tenants.policies import PolicyValue, TopicPolicies
+from tenants.policies import RETENTION_FOR_KAFKA, PolicyValue, TopicPolicies
 
 TOPIC, BROKER = 2, 4
 """The kinds of resources that have configs."""
@@ -85,7 +85,7 @@ async def _create(
         changes |= configs.changes_for({}, given, inherits_retention=True, has_store=has_store)
         has_retention = inherits or bool(configs.RETENTION_POLICIES & (stored.keys() - replaced))
         if not has_retention and changes.get("retention_minutes") is None:
-            changes["retention_minutes"] = configs.DEFAULT_RETENTION_MINUTES
+            changes["retention_minutes"] = configs.KAFKA_RETENTION_MINUTES
         return changes | quorums
 
     await api.tenants.check_topic_policies(changes_for({}))
@@ -135,6 +135,8 @@ class Topics:
             if not only_check:
                 result.topic_id = client.topic_id(await client.describe_authorized(name))
                 policies = await _policies(api, name)
+            elif not await _inherits_retention(client, name):
+                policies = policies.overlay({RETENTION_FOR_KAFKA: True}, policies.set_for_topic)
         result.partitions, result.replication_factor = (
             partitions,
             factor or replication_factor(policies),
@@ -330,7 +332,12 @@ async def _policies(api: AdministrationApi, name: TopicName) -> TopicPolicies:
     """Return a topic's policies without a cache, so that a client reads what it has set."""
     effective = await api.policies.effective(topic=name)
     own = frozenset(one.name for one in effective if one.source == "topic")
-    return TopicPolicies().overlay({one.name: one.value for one in effective}, own)
+    values = {
+        one.name: one.value
+        for one in effective
+        if (one.name, one.source) != ("retention_minutes", "default")  # it would count as set
+    }
+    return TopicPolicies().overlay(values, own)
 
 
 async def _refuse_if_offloaded(api: AdministrationApi, name: TopicName) -> None:

@@ -43,6 +43,7 @@ from magnetar.errors import (
 )
 from magnetar.receiving.pull import MAX_WAIT_MS
 from magnetar.topic import TopicName
+from tenants.policies import RETENTION_FOR_ROCKETMQ
 
 PUSH: Final = "p"
 SIMPLE: Final = "s"
@@ -96,6 +97,9 @@ class Consuming:
             topic = Resource.named(topic=group.topic)
             use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
             received = await allowed.receive(options)
+            await self._gateway.broker.parts.default_retention.turn_on(
+                RETENTION_FOR_ROCKETMQ, TopicName.parse(group.topic)
+            )
         use.count_out(len(received.messages), sum(len(one.payload) for one in received.messages))
         return received
 

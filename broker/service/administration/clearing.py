@@ -1,4 +1,4 @@
-"""Clears a backlog, with its delayed messages under `clear_backlog_drops_delayed`.
+"""Clears a backlog, with its delayed messages unless `clear_backlog_drops_delayed` is off.
 
 The limits are chosen first and applied later, so that a retry drops nothing that is newer.
 """

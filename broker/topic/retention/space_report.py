@@ -193,9 +193,10 @@ def _retention(topic: Topic, info: LedgerInfo) -> Holder:
         )
         return Holder(Reason.RETENTION_FOR_EVER, text)
     ahead_until_ms = topic.retention.future_timestamps.found_ms + policies.retention_ms
+    minutes = policies.default_retention_minutes or policies.retention_minutes
     return Holder(
         Reason.RETENTION_TIME,
-        f"retention keeps it for {policies.retention_minutes} minutes after its newest message",
+        f"retention keeps it for {minutes} minutes after its newest message",
         until_ms=int(max(retained_until_ms(info, policies), ahead_until_ms)),
     )
 

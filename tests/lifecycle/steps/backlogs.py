@@ -119,6 +119,14 @@ async def skip(world: World, subscription: Subscription) -> None:
 
 @step(0.7, subscriptions)
 async def clear_backlog(world: World, subscription: Subscription) -> None:
+    """Clear a backlog, and ask to keep its delayed messages."""
+    topic = full(subscription.topic)
+    await world.admin.policies.set({"clear_backlog_drops_delayed": False}, topic=topic)
+    await _clear(world, subscription)
+    await world.admin.policies.set({"clear_backlog_drops_delayed": None}, topic=topic)
+
+
+async def _clear(world: World, subscription: Subscription) -> None:
     await _remove(
         world, [subscription], lambda: world.admin.subscriptions.clear_backlog(*path(subscription))
     )
@@ -130,9 +138,7 @@ async def clear_delayed(world: World, subscription: Subscription) -> None:
     topic = subscription.topic
     await world.leave(world.workers_of(subscription))
     await publish_for_tomorrow(world, topic)
-    await world.admin.policies.set({"clear_backlog_drops_delayed": True}, topic=full(topic))
-    await clear_backlog(world, subscription)
-    await world.admin.policies.set({"clear_backlog_drops_delayed": None}, topic=full(topic))
+    await _clear(world, subscription)
     cleared = {*topic.delayed}
     await publish_for_tomorrow(world, topic)
     if world.chance(0.5):

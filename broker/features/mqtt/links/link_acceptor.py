@@ -12,4 +12,5 @@ from magnetar.topic import TopicName
 async def accept_mqtt_link(locator: TopicLocator, request: Open, session: LinkSession) -> Handler:
     """Accept a link whose `Open` has an MQTT topic. Raises NotOwner or TopicNotFound."""
     topic = await locator.open(TopicName.parse(request.mqtt_topic), must_exist=True)
+    await topic.features.open(Mqtt).limit_retention()
     return await topic.features.open(Mqtt).open_coordinator().accept(session, request)

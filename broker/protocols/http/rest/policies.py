@@ -97,7 +97,8 @@ async def _applied(call: Call) -> PolicyValues:
     return {
         one.name: one.value
         for one in await _effective(call)
-        if (one.name, one.source) != ("retention_minutes", DEFAULT)  # a size limit overrides it
+        # A size limit overrides this default.
+        if (one.name, one.source, one.value) != ("retention_minutes", DEFAULT, 0)
     }
 
 

@@ -183,7 +183,6 @@ async def test_policies_on_delays_leave_half_messages_alone(raw, sdk, policy):
 @pytest.mark.parametrize("is_reloaded", [False, True])
 async def test_clearing_a_backlog_leaves_half_messages_alone(raw, sdk, is_reloaded):
     admin = sdk.admin
-    await admin.policies.set({"clear_backlog_drops_delayed": True}, topic="t")
     committed = await raw.send_half("t", b"committed")
     rolled_back = await raw.send_half("t", b"rolled back")
     await admin.subscriptions.create("t", "s")

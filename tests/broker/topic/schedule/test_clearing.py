@@ -1,4 +1,4 @@
-"""Clearing a backlog under the policy `clear_backlog_drops_delayed`."""
+"""Clearing a backlog drops its delayed messages."""
 
 from __future__ import annotations
 
@@ -23,12 +23,10 @@ from tests.broker.topic.schedule.scheduled import (
 from tests.broker.world import Publisher, Subscriber, world
 from tests.support.waiting import eventually
 
-POLICY = {"clear_backlog_drops_delayed": True}
-
 
 class Dropping:
     async def resolve(self, _name):
-        return TopicPolicies(**POLICY)
+        return TopicPolicies()
 
 
 async def release(admin, topic=TOPIC):
@@ -51,7 +49,8 @@ async def texts(admin, name):
 async def test_only_this_subscription_loses_only_what_waits(partitions, drops):
     async with site(partitions) as here:
         calls = here.admin.subscriptions
-        await here.admin.policies.set(dict.fromkeys(POLICY, drops), topic=TOPIC)
+        if not drops:
+            await here.admin.policies.set({"clear_backlog_drops_delayed": False}, topic=TOPIC)
         for name in ("s", "other", "rewound", "recreated"):
             await calls.create(TOPIC, name)
         old = await here.send(6, deliver_after=3_600)
@@ -148,7 +147,6 @@ async def test_a_peer_gets_the_acknowledgements_when_the_messages_are_due():
         producer = await east.client.create_producer(topic)
         await admin.subscriptions.create(topic, "s")
         await admin.subscriptions.replicate(topic, "s")
-        await admin.policies.set(POLICY, topic=topic)
         await producer.send(b"old", deliver_after=3_600)
         await admin.subscriptions.clear_backlog(topic, "s")
         await producer.send(b"new", deliver_after=3_600)

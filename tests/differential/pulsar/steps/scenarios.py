@@ -9,7 +9,6 @@ from tests.differential.pulsar.subscriptions import SHARED, until
 from tests.differential.subject import Observation
 
 FORMS = ("single", "batch")
-CLEARS_DELAYED = {"clear_backlog_drops_delayed": True}
 LAST_HASH = 65_535
 
 
@@ -82,8 +81,6 @@ async def delay(session: Session, kind: str, delays_ms: list[int], clears: bool)
         return {key: found.get(key) for key in ("msgBacklog", "msgDelayed", "msgBacklogNoDelayed")}
 
     topic = await session.new_topic()
-    if not session.server.is_reference:
-        await session.require("POST", f"persistent/{topic}/policies", CLEARS_DELAYED)
     consumer = await session.consumer(topic, kind).subscribe()
     producer = await session.producer(topic).create()
     for number, delay_ms in enumerate(delays_ms):

@@ -30,9 +30,10 @@ async def test_the_statistics_follow_deliveries_acknowledgements_and_clearing() 
         assert 0 < stored_ms <= min(later_ms)
         assert await figures(counts) == [2, 1, 1]
         assert 1_000 < (await figures("backlogSize"))[0] < 2_000
+        await client.admin.policies.set({"clear_backlog_drops_delayed": False}, topic="t")
         await call("POST", f"{TOPIC}/subscription/s/skip_all")
         assert await figures(f"{counts} backlogSize") == [1, 0, 1, 0]
-        await client.admin.policies.set({"clear_backlog_drops_delayed": True}, topic="t")
+        await client.admin.policies.set({"clear_backlog_drops_delayed": None}, topic="t")
         await call("POST", "namespaces/public/default/clearBacklog")
         assert await figures(counts) == [0, 0, 0]
 
