@@ -261,6 +261,8 @@ class ConsumerEvent(Enum):
 
     BECAME_ACTIVE = "the consumer is now the active one"
     STANDS_BY = "another consumer is now the active one"
+    IS_ALONE = "the subscription has no other consumer"
+    HAS_PEERS = "the subscription has another consumer"
     END_OF_TOPIC = "the topic is terminated, and everything was delivered"
     ACKNOWLEDGE_AT_ONCE = "other messages are waiting for the consumer's acknowledgements"
 
@@ -559,6 +561,10 @@ class OpenConsumer:
     """
     follows_aborts: bool = False
     """Whether the client understands `Aborted`."""
+    follows_peers: bool = False
+    """Whether the client wants the events `IS_ALONE` and `HAS_PEERS`."""
+    keeps_order: bool = False
+    """Whether the client keeps all messages behind a failed one, so that no key is held for it."""
     reports_begun: bool = False
     """True if the client reports when it begins to process a message marked in `Delivery.suspects`.
 
