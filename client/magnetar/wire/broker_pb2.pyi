@@ -1427,6 +1427,8 @@ class OpenConsumer(_message.Message):
     FOLLOWS_ABORTS_FIELD_NUMBER: _builtins.int
     IS_GROUP_MEMBER_FIELD_NUMBER: _builtins.int
     REPLACE_FILTER_FIELD_NUMBER: _builtins.int
+    KEEPS_ORDER_FIELD_NUMBER: _builtins.int
+    FOLLOWS_PEERS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     subscription: _builtins.str
     """Empty for a reader, which has no stored cursor."""
@@ -1492,6 +1494,12 @@ class OpenConsumer(_message.Message):
     """
     replace_filter: _builtins.bool
     """The filter may replace a wider one although the subscription has a backlog."""
+    keeps_order: _builtins.bool
+    """The client returns all later messages with a failed one, and waits out the redelivery delay
+    itself. Its failures therefore hold no key, which would let the other keys overtake.
+    """
+    follows_peers: _builtins.bool
+    """The client wants ConsumeReply.peers_changed."""
     @_builtins.property
     def start(self) -> Global___Position:
         """For readers. Overrides initial_position."""
@@ -1538,10 +1546,12 @@ class OpenConsumer(_message.Message):
         follows_aborts: _builtins.bool = ...,
         is_group_member: _builtins.bool = ...,
         replace_filter: _builtins.bool = ...,
+        keeps_order: _builtins.bool = ...,
+        follows_peers: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["schema", b"schema", "start", b"start"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "follows_aborts", b"follows_aborts", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "is_group_member", b"is_group_member", "keep_alive_ms", b"keep_alive_ms", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replace_filter", b"replace_filter", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consumer_name", b"consumer_name", "dead_letter_topic", b"dead_letter_topic", "durable", b"durable", "entry_formats", b"entry_formats", "filter", b"filter", "follows_aborts", b"follows_aborts", "follows_peers", b"follows_peers", "hold_failed_keys", b"hold_failed_keys", "in_hand", b"in_hand", "initial_position", b"initial_position", "is_group_member", b"is_group_member", "keep_alive_ms", b"keep_alive_ms", "keeps_order", b"keeps_order", "layout_epoch", b"layout_epoch", "max_deliveries", b"max_deliveries", "must_exist", b"must_exist", "read_compacted", b"read_compacted", "reconnecting", b"reconnecting", "relay", b"relay", "replace_filter", b"replace_filter", "replicate_subscription", b"replicate_subscription", "return_token", b"return_token", "schema", b"schema", "site_changed", b"site_changed", "start", b"start", "start_inclusive", b"start_inclusive", "subscribed_ms", b"subscribed_ms", "subscription", b"subscription", "tags", b"tags", "tells_beginnings", b"tells_beginnings", "topic", b"topic", "type", b"type", "whole_topic", b"whole_topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1924,6 +1934,7 @@ class ConsumeReply(_message.Message):
     NEXT_LAYOUT_EPOCH_FIELD_NUMBER: _builtins.int
     ABORT_EPOCH_FIELD_NUMBER: _builtins.int
     ABORTED_KEYS_FIELD_NUMBER: _builtins.int
+    PEERS_CHANGED_FIELD_NUMBER: _builtins.int
     closed: _builtins.bool
     epoch: _builtins.int
     """The new Delivery.epoch. Sent with the RequestDone of a seek, or alone after a seek by another
@@ -1969,6 +1980,8 @@ class ConsumeReply(_message.Message):
         messages that have them.
         """
 
+    @_builtins.property
+    def peers_changed(self) -> Global___PeersChanged: ...
     def __init__(
         self,
         *,
@@ -1987,14 +2000,36 @@ class ConsumeReply(_message.Message):
         next_layout_epoch: _builtins.int = ...,
         abort_epoch: _builtins.int = ...,
         aborted_keys: _abc.Iterable[_builtins.str] | None = ...,
+        peers_changed: Global___PeersChanged | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["active_changed", b"active_changed", "error", b"error", "last_message_id", b"last_message_id", "opened", b"opened", "peers_changed", b"peers_changed", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "aborted_keys", b"aborted_keys", "acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "next_layout_epoch", b"next_layout_epoch", "opened", b"opened", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abort_epoch", b"abort_epoch", "aborted_keys", b"aborted_keys", "acknowledge_at_once", b"acknowledge_at_once", "active_changed", b"active_changed", "closed", b"closed", "deliveries", b"deliveries", "done", b"done", "end_of_topic", b"end_of_topic", "epoch", b"epoch", "error", b"error", "held_up", b"held_up", "last_message_id", b"last_message_id", "next_layout_epoch", b"next_layout_epoch", "opened", b"opened", "peers_changed", b"peers_changed", "withdrawn_through", b"withdrawn_through"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ConsumeReply: _TypeAlias = ConsumeReply  # noqa: Y015
+
+@_typing.final
+class PeersChanged(_message.Message):
+    """Reports whether the subscription has another consumer. Until the first report, it may have one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_ALONE_FIELD_NUMBER: _builtins.int
+    is_alone: _builtins.bool
+    def __init__(
+        self,
+        *,
+        is_alone: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_alone", b"is_alone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PeersChanged: _TypeAlias = PeersChanged  # noqa: Y015
 
 @_typing.final
 class ActiveChanged(_message.Message):
