@@ -171,6 +171,10 @@ DEAD_LETTER_POLICIES: Final = 15
 """The format version from which a policy overrides the dead-letter policies of consumers."""
 AUTOMATIC_RESIZING: Final = 15
 """The format version from which the leader resizes topics, and a resize records its reason."""
+RECIPIENTS: Final = 16
+"""The format version from which a redriven message can be for one subscription only."""
+REPLICATED_DEAD_LETTERS: Final = 16
+"""The format version from which a topic stores the acknowledgements that wait for a dead letter."""
 LEVEL: Final = 16
 """The newest format version that this release can read."""
 

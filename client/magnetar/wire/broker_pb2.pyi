@@ -3060,6 +3060,7 @@ class SubscriptionUpdate(_message.Message):
     SEEK_SCOPE_FIELD_NUMBER: _builtins.int
     IS_PAST_VALUES_FIELD_NUMBER: _builtins.int
     REWINDS_ALL_FIELD_NUMBER: _builtins.int
+    WITHHOLDS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """For a consumer group, the character 0x1E and the group's name."""
     type: Global___SubscriptionType.ValueType
@@ -3070,6 +3071,8 @@ class SubscriptionUpdate(_message.Message):
     """The subscription has acknowledged all compacted messages."""
     rewinds_all: _builtins.bool
     """`rewound` is incomplete, so a new generation starts at the first message."""
+    withholds: _builtins.bool
+    """Acknowledgements are left out until their messages' copies in other topics are replicated."""
     @_builtins.property
     def rewound(self) -> _containers.RepeatedCompositeFieldContainer[Global___Span]:
         """Messages to deliver again, if the generation is new."""
@@ -3102,10 +3105,11 @@ class SubscriptionUpdate(_message.Message):
         seek_scope: _abc.Iterable[Global___Span] | None = ...,
         is_past_values: _builtins.bool = ...,
         rewinds_all: _builtins.bool = ...,
+        withholds: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "is_past_values", b"is_past_values", "name", b"name", "rewinds_all", b"rewinds_all", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "before_start", b"before_start", "deleted", b"deleted", "failed", b"failed", "generation", b"generation", "is_past_values", b"is_past_values", "name", b"name", "rewinds_all", b"rewinds_all", "rewound", b"rewound", "seek_scope", b"seek_scope", "type", b"type", "withholds", b"withholds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3297,6 +3301,7 @@ class ReplicateReply(_message.Message):
     DELAYED_STATES_FIELD_NUMBER: _builtins.int
     ACCEPTS_PARTS_FIELD_NUMBER: _builtins.int
     RECEIVED_PART_FIELD_NUMBER: _builtins.int
+    OBEYS_RECIPIENTS_FIELD_NUMBER: _builtins.int
     confirmed_frames: _builtins.int
     """The number of durable frames, not counting the opening frame."""
     topic_created_ms: _builtins.int
@@ -3315,6 +3320,8 @@ class ReplicateReply(_message.Message):
     """Set in the first reply if a frame may be sent in parts."""
     received_part: _builtins.bool
     """The only field of the reply that says that one more part has arrived."""
+    obeys_recipients: _builtins.bool
+    """Set in the first reply if a redriven message is delivered only to the subscription that it names."""
     @_builtins.property
     def error(self) -> Global___Error:
         """Ends the stream."""
@@ -3343,10 +3350,11 @@ class ReplicateReply(_message.Message):
         delayed_states: _abc.Iterable[Global___DelayedState] | None = ...,
         accepts_parts: _builtins.bool = ...,
         received_part: _builtins.bool = ...,
+        obeys_recipients: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "holdings", b"holdings", "values", b"values"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "accepts_parts", b"accepts_parts", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "delayed_states", b"delayed_states", "describes_delayed", b"describes_delayed", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "received_part", b"received_part", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_groups", b"accepts_groups", "accepts_parts", b"accepts_parts", "compares_values", b"compares_values", "confirmed_frames", b"confirmed_frames", "delayed_states", b"delayed_states", "describes_delayed", b"describes_delayed", "entry_formats", b"entry_formats", "error", b"error", "holdings", b"holdings", "ignores_subscriptions", b"ignores_subscriptions", "obeys_recipients", b"obeys_recipients", "received_part", b"received_part", "topic_created_ms", b"topic_created_ms", "values", b"values"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
