@@ -97,11 +97,13 @@ async def resize_automatically(world: World, topic: Topic) -> None:
     await world.admin.policies.set({AUTO_RESIZE: None}, topic=full(topic))
     await require_eventually(lambda: not world.active.has_resizable(), "the policy is gone")
     after = await world.admin.topics.get(full(topic))
-    resizes = after.layout_epoch - before.layout_epoch
-    world.note("by the policy" if resizes else "by hand")
-    require(resizes <= 1, MANUAL, f"{topic} was resized {resizes} times")
+    is_resized = after.partitions != before.partitions
+    world.note("by the policy" if is_resized else "by hand")
+    # A peer that follows an earlier resize starts an epoch here too, at any later time (Z4).
+    epochs = after.layout_epoch - before.layout_epoch
+    require(world.replicating or epochs <= 1, MANUAL, f"{topic} was resized {epochs} times")
     is_forbidden = world.replicating or topic.delayed or topic.compacted_keys
-    require(not (resizes and is_forbidden), MANUAL, f"{topic} was resized despite an obstacle")
+    require(not (is_resized and is_forbidden), MANUAL, f"{topic} was resized despite an obstacle")
     await once_unused(lambda: world.admin.topics.resize(full(topic), partitions))
     await _note_resize(world, topic, partitions)
 
