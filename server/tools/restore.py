@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import secrets
-import shlex
 import shutil
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from broker.service.restoring.expiry import expiring_policies, expiring_queues
+from broker.service.restoring.plan import choice_required
 from broker.service.restoring.stored_state import earlier_state_note
 from broker.topic.log.stored_entry import summary_of
 from ledger.backup.limits import BackupLimits
@@ -110,6 +110,7 @@ class RestoreCommand:
                 bookies = len(cluster.ledgers.bookies.writable())
                 is_resumed = await require_restorable_into(cluster.store, summary.backup_id)
                 plan = self._plan(manifest, bookies, await _policies(cluster.store), is_resumed)
+                await self._require_choice(summary, manifest, plan)
                 return await self._fill(cluster, summary, manifest, plan)
         try:
             async with self._standalone(self._data, summary, manifest) as (cluster, plan):
@@ -128,7 +129,7 @@ class RestoreCommand:
             has_object_store=self.object_store is not None,
             lower_quorums=self._options["lower_quorums"],
             keep_peers=None if peers is None else peers == "keep",
-            suspend_expiry=self._options.get("suspend_expiry", False),
+            suspend_expiry=bool(self._options.get("suspend_expiry")),
             damaged_topics=self._damaged_topics,
         )
         if self._data is not None:
@@ -141,6 +142,7 @@ class RestoreCommand:
     ) -> AsyncIterator[tuple[Cluster, RestorePlan]]:
         """Run the folder's metadata and bookie. The folder is created only after all checks."""
         plan = self._plan(manifest, 1, {}, False)
+        await self._require_choice(summary, manifest, plan)
         if not (data / "metadata" / "CURRENT").exists():  # it has no database
             for name in sorted({*(os.listdir(data) if data.exists() else ())} - _ALLOWED_FILES):
                 raise ResourceExists(f"{data} is not empty: it has {name}; use an empty folder")
@@ -188,29 +190,27 @@ class RestoreCommand:
         self.restore = Restore(self._repository, summary, adapted, target, self.retries)
         await self.restore.check()
         ObjectStores.of(_object_store(self._options), create_folders=True)
+        await self.restore.run()
+
+    async def _require_choice(
+        self, summary: Summary, manifest: Manifest, plan: RestorePlan
+    ) -> None:
+        """Raise InvalidArgument if messages can expire at once, and nobody has chosen that."""
+        if plan.is_expiry_suspended or self._options.get("suspend_expiry") is not None:
+            return
         reader = BackupReader(self._repository, summary, self.retries)
         expiring: defaultdict[str, set[str]] = defaultdict(set)
-        if not plan.is_expiry_suspended:
-            async for argument, queue in expiring_queues(manifest, reader):
-                expiring[f"the queues' {argument}"].add(queue)
-        await self.restore.run()
-        now_ms = self._clock.wall_ms()  # copying can take hours
+        async for argument, queue in expiring_queues(manifest, reader):
+            expiring[f"the queues' {argument}"].add(queue)
+        now_ms = self._clock.wall_ms()
         for topic in topics_in(manifest.nodes):
             policies = plan.policies_of(topic.name)
             for policy in expiring_policies(topic, policies, summary.moment_ms, now_ms):
                 name = TopicName.parse(topic.name).base.full.removeprefix(PERSISTENT)
                 expiring[f"the policy {policy}"].add(name)
-        self._note_expiry(expiring)
-
-    def _note_expiry(self, expiring: Mapping[str, set[str]]) -> None:
-        for cause, names in sorted(expiring.items()):
-            self.notes.append(
-                f"Messages can expire at once because of {cause}: {listed(sorted(names))}."
-            )
         if expiring:
-            target = f"--data {shlex.quote(str(self._data))}" if self._data else "--metadata URL"
-            self.notes.append(
-                f"To keep them, run this before the start: magnetar cluster suspend-expiry {target}"
+            raise choice_required(
+                [f"{cause} ({listed(sorted(names))})" for cause, names in sorted(expiring.items())]
             )
 
     @property

@@ -51,7 +51,7 @@ class BackupAdministration:
         *,
         backup_id: str = "",
         new_topic: str = "",
-        suspend_expiry: bool = False,
+        suspend_expiry: bool | None = None,
         skip_damaged: bool = False,
     ) -> TopicRestore:
         """Start to restore a topic at this broker."""

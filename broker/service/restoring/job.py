@@ -13,7 +13,7 @@ from broker.service.broker import Broker
 from broker.service.restoring.coordinators import Coordinators
 from broker.service.restoring.expiry import expiring_policies, stricter_policies
 from broker.service.restoring.partition_copy import CopyContext, Entries, PartitionCopy, Properties
-from broker.service.restoring.plan import Plan, require_missing
+from broker.service.restoring.plan import Plan, choice_required, require_missing
 from broker.service.restoring.publication import Publication
 from broker.service.restoring.stored_state import earlier_state_note
 from ledger.backup.restore_reader import BackupReader, Retries
@@ -31,7 +31,7 @@ MAX_LOSSES: Final = 20
 
 
 def expiry_notes(plan: Plan, now_ms: int) -> tuple[str, ...]:
-    """Say what expires once the topic is restored."""
+    """Say what expires once the topic is restored. Raises InvalidArgument if nobody chose that."""
     if plan.policies.expiry_suspended:
         return ("Expiry is suspended. `magnetar doctor` shows how to resume it.",)
     causes = {
@@ -40,10 +40,10 @@ def expiry_notes(plan: Plan, now_ms: int) -> tuple[str, ...]:
         for policy in expiring_policies(log, plan.policies, plan.summary.moment_ms, now_ms)
     }
     causes.update(stricter_policies(plan.nodes, plan.request.source, plan.policies))
+    if causes and plan.request.suspend_expiry is None:
+        raise choice_required([f"the policy {policy}" for policy in sorted(causes)])
     return tuple(
-        f"Messages can expire at once because of the policy {policy}. To keep them, restore the"
-        " topic with --suspend-expiry."
-        for policy in sorted(causes)
+        f"Messages can expire at once because of the policy {policy}." for policy in sorted(causes)
     )
 
 

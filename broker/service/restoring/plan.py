@@ -50,7 +50,8 @@ class Request:
     source: TopicName
     target: TopicName
     backup_id: str
-    suspend_expiry: bool
+    suspend_expiry: bool | None
+    """None refuses a topic whose messages could expire at once."""
     skip_damaged: bool
 
 
@@ -88,6 +89,14 @@ class Plan:
         if not self.partitions:
             return target
         return target.with_partition(TopicName.parse(log.name).partition)
+
+
+def choice_required(causes: Sequence[str]) -> InvalidArgument:
+    """Return the refusal of a restore whose operator has not said what becomes of old messages."""
+    return InvalidArgument(
+        f"restored messages can expire at once because of {' and '.join(causes)}; add"
+        " --suspend-expiry to keep them, or --no-suspend-expiry to let them expire"
+    )
 
 
 def record_in(nodes: Mapping[str, bytes], name: TopicName) -> AnyTopicRecord | None:

@@ -10733,6 +10733,7 @@ class RestoreTopicRequest(_message.Message):
     new_topic: _builtins.str
     """Empty means the same name."""
     suspend_expiry: _builtins.bool
+    """Required if restored messages could expire at once."""
     skip_damaged: _builtins.bool
     def __init__(
         self,
@@ -10740,14 +10741,16 @@ class RestoreTopicRequest(_message.Message):
         source: _builtins.str = ...,
         backup_id: _builtins.str = ...,
         new_topic: _builtins.str = ...,
-        suspend_expiry: _builtins.bool = ...,
+        suspend_expiry: _builtins.bool | None = ...,
         skip_damaged: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_suspend_expiry", b"_suspend_expiry", "suspend_expiry", b"suspend_expiry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_id", b"backup_id", "new_topic", b"new_topic", "skip_damaged", b"skip_damaged", "source", b"source", "suspend_expiry", b"suspend_expiry"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_suspend_expiry", b"_suspend_expiry", "backup_id", b"backup_id", "new_topic", b"new_topic", "skip_damaged", b"skip_damaged", "source", b"source", "suspend_expiry", b"suspend_expiry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__suspend_expiry: _TypeAlias = _typing.Literal["suspend_expiry"]  # noqa: Y015
+    _WhichOneofArgType__suspend_expiry: _TypeAlias = _typing.Literal["_suspend_expiry", b"_suspend_expiry"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__suspend_expiry) -> _WhichOneofReturnType__suspend_expiry | None: ...
 
 Global___RestoreTopicRequest: _TypeAlias = RestoreTopicRequest  # noqa: Y015
 

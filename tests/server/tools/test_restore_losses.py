@@ -30,16 +30,19 @@ def damage(store, text: bytes) -> None:
 
 
 @pytest.mark.extended
-async def test_expiry_is_announced_and_can_be_suspended_during_or_after_the_restore(tmp_path):
+async def test_expiry_needs_a_choice_and_can_be_suspended_during_or_after_the_restore(tmp_path):
     async with serving(tmp_path / "data") as server:
         await send(server.client, "t", b"old")
         await server.client.admin.policies.set({"message_ttl_ms": 1}, topic="t")
         for scope in ({"topic": "t"}, {"namespace": "public/default"}):
             await server.client.admin.policies.set({"expiry_suspended": False}, **scope)
         await back_up(server.client)
-    said = succeed("restore", tmp_path / "store", "--data", tmp_path / "after")
-    assert "the policy message_ttl_ms: public/default/t." in said
-    succeed(*said.partition("before the start: magnetar ")[2].splitlines()[0].split())
+    after = "--data", str(tmp_path / "after")
+    status, _, errors = run("restore", str(tmp_path / "store"), *after)
+    assert status == 1 and "the policy message_ttl_ms (public/default/t); add" in errors
+    assert not (tmp_path / "after").exists()
+    succeed("restore", tmp_path / "store", *after, "--no-suspend-expiry")
+    succeed("cluster", "suspend-expiry", *after)
     said = succeed("restore", tmp_path / "store", "--data", tmp_path / "during", "--suspend-expiry")
     assert "Expiry is suspended" in said and "expire at once" not in said
     for name in ("after", "during"):

@@ -40,7 +40,7 @@ class BackupCalls:
             request.source,
             backup_id=request.backup_id,
             new_topic=request.new_topic,
-            suspend_expiry=request.suspend_expiry,
+            suspend_expiry=request.suspend_expiry if request.HasField("suspend_expiry") else None,
             skip_damaged=request.skip_damaged,
         )
         fill(reply.restore, restore)

@@ -65,11 +65,13 @@ def restore(
         ),
     ] = False,
     suspend_expiry: Annotated[
-        bool,
+        bool | None,
         typer.Option(
-            "--suspend-expiry", help="Keep old messages: set the cluster's policy expiry_suspended."
+            "--suspend-expiry/--no-suspend-expiry",
+            help="Required if old messages could expire at once: keep them with the cluster's"
+            " policy expiry_suspended, or let them expire.",
         ),
-    ] = False,
+    ] = None,
 ) -> None:
     """Restore a backup into an empty cluster or folder.
 

@@ -31,11 +31,13 @@ def restore_topic(
         str, typer.Option("--as", metavar="TOPIC", help="Restore it under this name.")
     ] = "",
     suspend_expiry: Annotated[
-        bool,
+        bool | None,
         typer.Option(
-            "--suspend-expiry", help="Keep old messages: set the topic's policy expiry_suspended."
+            "--suspend-expiry/--no-suspend-expiry",
+            help="Required if old messages could expire at once: keep them with the topic's policy"
+            " expiry_suspended, or let them expire.",
         ),
-    ] = False,
+    ] = None,
     skip_damaged: Annotated[
         bool,
         typer.Option(
@@ -59,8 +61,8 @@ def restore_topic(
     with connected(url) as client:
         begun = client.admin.backups.restore_topic(
             topic,
-            backup_id=backup_id,
-            new_topic=new_topic,
+            backup_id=backup_id or None,
+            new_topic=new_topic or None,
             suspend_expiry=suspend_expiry,
             skip_damaged=skip_damaged,
         )

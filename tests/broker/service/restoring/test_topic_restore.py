@@ -48,7 +48,7 @@ NUMBERS = [b"%d" % number for number in range(6)]
 TEXT = SchemaInfo("STRING")
 
 
-@pytest.mark.parametrize("new_topic", ["", "copy"])
+@pytest.mark.parametrize("new_topic", [None, "copy"])
 async def test_a_topic_returns_with_its_positions_policies_and_schemas(site, new_topic):
     client = site.client
     admin = client.admin
@@ -399,7 +399,7 @@ async def test_a_restore_over_rest_names_what_expires_or_suspends_that(site):
         ({}, {"backlog_quota_bytes": 1, "backlog_quota_policy": "evict_oldest"}),
     ],
 )
-async def test_a_restore_says_that_another_namespace_keeps_less(site, former, present):
+async def test_a_restore_into_a_namespace_that_keeps_less_needs_a_choice(site, former, present):
     client = site.client
     for namespace, policies in (("public/former", former), ("public/present", present)):
         await client.admin.namespaces.create(namespace)
@@ -408,8 +408,24 @@ async def test_a_restore_says_that_another_namespace_keeps_less(site, former, pr
     await send(client, "public/former/t", b"old", partition_key="a")
     await back_up(client)
     assert not (await restored(client, "public/former/t", new_topic="public/former/copy")).notes
-    (note,) = (await restored(client, "public/former/t", new_topic="public/present/t")).notes
-    assert next(iter(former | present)) in note
+    policy, target = next(iter(former | present)), "public/present/t"
+    with pytest.raises(InvalidArgument, match=f"{policy}.*--suspend-expiry"):
+        await restored(client, "public/former/t", new_topic=target)
+    result = await restored(client, "public/former/t", new_topic=target, suspend_expiry=False)
+    assert policy in result.notes[0]
+
+
+async def test_messages_beyond_their_time_to_live_need_a_choice(site):
+    client = site.client
+    await send(client, "t", b"old")
+    await back_up(client)
+    await client.admin.policies.set({"message_ttl_ms": 1}, topic="copy")
+    with pytest.raises(InvalidArgument, match=r"message_ttl_ms.*--suspend-expiry"):
+        await restored(client, "t", new_topic="copy")
+    with pytest.raises(TopicNotFound):
+        await client.admin.topics.get("copy")
+    await restored(client, "t", new_topic="copy", suspend_expiry=True)
+    assert await backlog(client, "copy", initial_position=InitialPosition.Earliest) == [b"old"]
 
 
 async def test_an_unreadable_backup_is_not_passed_over(site):
@@ -418,7 +434,7 @@ async def test_an_unreadable_backup_is_not_passed_over(site):
     newer = await back_up(site.client)
     (key,) = (key for key in site.objects.objects if key.endswith(f"summaries/{newer}"))
     site.objects.objects[key] = b"damaged"
-    for backup_id in ("", newer):
+    for backup_id in (None, newer):
         with pytest.raises(InvalidArgument, match=f"cannot read .*{newer}"):
             await site.client.admin.backups.restore_topic("t", new_topic="u", backup_id=backup_id)
     await restored(site.client, "t", new_topic="u", backup_id=older)
