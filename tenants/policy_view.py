@@ -44,7 +44,7 @@ class PolicyView:
         self._format_level = format_level
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
-        self._defaults = defaults if defaults is not None else TopicPolicies()
+        self.defaults = defaults if defaults is not None else TopicPolicies()
 
     async def of_cluster(self) -> dict[str, PolicyValue]:
         """Return the policies set for the cluster."""
@@ -93,7 +93,7 @@ class PolicyView:
             levels[Level.NAMESPACE] = await self.of_namespace(*namespace)
         levels = {level: in_force(one, self._format_level) for level, one in levels.items()}
         merged = {name: value for level in sorted(levels) for name, value in levels[level].items()}
-        defaults = self._defaults
+        defaults = self.defaults
         if minutes := default_retention_minutes(merged):
             defaults = replace(defaults, retention_minutes=minutes)
         found = []

@@ -62,15 +62,30 @@ async def _cancel(call: Call) -> Done:
     return Done(url("delayed", topic=call.topic), f"Cancelled {scheduled_id}.")
 
 
+async def ask_if_due_is_past(call: Call) -> Question | None:
+    """Ask before a form's delivery time that has passed, which is usually a typing mistake."""
+    now_ms = call.broker.clock.wall_ms()
+    due_ms = formats.parse_time(call.text("due"), now_ms, ahead=True)
+    if not 0 < due_ms < now_ms:
+        return None
+    return Question(
+        "Deliver this message now?",
+        f"{formats.time(due_ms)} is in the past, so the message is delivered at once.",
+        "Deliver now",
+    )
+
+
 async def _move(call: Call) -> Done:
     scheduled_id = ScheduledId.parse(call.text("id"))
     due_ms = formats.parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True)
     if not due_ms:
-        raise InvalidArgument("enter the new delivery time, such as 2h or 2026-01-31 09:30")
+        raise InvalidArgument("enter the new delivery time, such as 2h or 2036-01-31 09:30")
     outcome = await call.administration.topics.schedule.move(call.topic, scheduled_id, due_ms)
     if outcome is not ScheduleOutcome.MOVED:
         raise MessageNotFound(f"nothing was moved: {_TOO_LATE[outcome]}")
     notice = f"Moved {scheduled_id} to {formats.time(due_ms)}."
+    if due_ms <= call.broker.clock.wall_ms():
+        notice = f"Released {scheduled_id} for delivery now."
     return Done(url("delayed", topic=call.topic), notice)
 
 
@@ -80,5 +95,5 @@ PAGES: Final = (
 )
 ACTIONS: Final = (
     Action("cancel-delayed", "schedule.cancel", _cancel, TOPIC, _ask_to_cancel),
-    Action("move-delayed", "schedule.move", _move, TOPIC),
+    Action("move-delayed", "schedule.move", _move, TOPIC, ask_if_due_is_past),
 )

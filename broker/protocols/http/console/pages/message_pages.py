@@ -17,6 +17,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.protocols.http.console.pages.delayed_pages import ask_if_due_is_past
 from broker.protocols.http.console.payloads import FORMATS
 from broker.service.administration.search.values import SearchQuery
 from broker.service.gateway.values import PublishRequest
@@ -160,5 +161,12 @@ PAGES: Final = (
     Page("publish", PRODUCE, _publish_form, TOPIC),
 )
 ACTIONS: Final = (
-    Action("publish", PRODUCE, _publish, TOPIC, private_fields=("payload", "properties", "key")),
+    Action(
+        "publish",
+        PRODUCE,
+        _publish,
+        TOPIC,
+        ask_if_due_is_past,
+        private_fields=("payload", "properties", "key"),
+    ),
 )

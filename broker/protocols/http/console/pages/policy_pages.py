@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from broker.access.rules import (
@@ -13,10 +14,13 @@ from broker.access.rules import (
 )
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.service.administration.resources import policy_plans
 from broker.service.doctor.findings import counted
 from magnetar.admin.policy_text import format_policy_value
 from magnetar.admin.values import EffectivePolicy, PolicyValue
 from magnetar.topic import TopicName
+from tenants.discarding import discard_reasons
+from tenants.errors import PolicyError
 from tenants.policies import (
     SETTINGS,
     BacklogQuotaPolicy,
@@ -96,6 +100,22 @@ def _changes(call: Call) -> dict[str, PolicyValue | None]:
     )
 
 
+async def _discard_reasons(call: Call, changes: Mapping[str, PolicyValue | None]) -> list[str]:
+    view, resource = call.administration.policies, call.resource
+    levels = [await view.of_cluster()]
+    if call.namespace:
+        levels.append(await view.of_namespace(resource.tenant, resource.namespace))
+    if call.topic:
+        levels.append(await view.of_topic(TopicName.parse(call.topic)))
+    edit = policy_plans.Edit(levels.pop(), changes)
+    inherited = {name: value for level in levels for name, value in level.items()}
+    try:
+        before = policy_plans.effective(view.defaults, inherited, edit.before)
+        return discard_reasons(before, policy_plans.effective(view.defaults, inherited, edit.after))
+    except PolicyError:  # the change itself reports it, or repairs it
+        return []
+
+
 async def _ask_if_destructive(call: Call) -> Question | None:
     changes, effective = _changes(call), await _effective(call)
     action = changes.get("backlog_quota_policy", effective["backlog_quota_policy"].value)
@@ -103,7 +123,10 @@ async def _ask_if_destructive(call: Call) -> Question | None:
         changes.keys() & _QUOTA and action in (None, BacklogQuotaPolicy.EVICT_OLDEST)
     )
     if not drops_backlog and not changes.keys() & _RETENTION:
-        return None
+        if not (reasons := await _discard_reasons(call, changes)):
+            return None
+        text = f"Messages can be discarded, because {' and '.join(reasons)}. This cannot be undone."
+        return Question(f"Change {', '.join(changes)}?", text, "Change")
     usage = await call.administration.cluster.usage(call.namespace and f"{call.namespace}/")
     topics = [one for one in usage.topics if call.topic in ("", one.name)]
     is_known = usage.complete and not usage.silent_brokers and all(one.known for one in topics)

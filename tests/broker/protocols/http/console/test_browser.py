@@ -130,6 +130,29 @@ async def test_a_delayed_message_is_cancelled(world: World, user: User) -> None:
 
 
 @extended
+async def test_a_delivery_time_in_the_past_needs_a_confirmation(world: World, user: User) -> None:
+    topic = await world.topic()
+    (delayed,) = await world.publish(topic, "a", deliver_after=3_600)
+    schedule, field = world.client.admin.schedule, "//td//input[@name='due']"
+    await user.sign_in(world, tenant_of(topic), "delayed", topic=topic)
+    await user.browser.type(field, "2999-01-31 09:30")
+    await user.press("Move")
+    await user.sees(f"Moved {delayed} to 2999-01-31 09:30:00 UTC.")
+    await user.browser.type(field, "2020-01-31 09:30")
+    await user.press("Move")
+    await user.sees("2020-01-31 09:30:00 UTC is in the past", DIALOG)
+    (waiting,) = (await schedule.list(topic)).messages
+    assert waiting.deliver_at_ms > 32_000_000_000_000
+    await user.press("Deliver now", DIALOG)
+    await user.sees(f"Released {delayed} for delivery now.")
+
+    async def is_delivered() -> bool:
+        return (await world.client.admin.topics.stats(topic)).messages == 1
+
+    await eventually(is_delivered)
+
+
+@extended
 async def test_a_policy_is_edited_and_inherited(world: World, user: User) -> None:
     topic, field = await world.topic(), "//input[@id='max_producers_per_topic']"
     await user.sign_in(world, tenant_of(topic), "namespace", namespace=namespace_of(topic))

@@ -47,6 +47,15 @@ async def test_a_topic_is_created_from_the_list_and_gets_policies_with_units(wor
     assert stored == {"offload_threshold_bytes": 10 << 30}
 
 
+async def test_every_policy_that_can_discard_needs_a_confirmation(world: World) -> None:
+    topic = await world.topic()
+    async with world.visitor(tenant_of(topic)) as visitor:
+        page = await visitor.get("policies", topic=topic)
+        page = await visitor.submit(page, "set-policies", subscription_expiry_ms="1h")
+        assert "can be discarded, because subscriptions expire sooner" in page.text
+    assert await world.client.admin.policies.get(topic=topic) == {}
+
+
 async def test_messages_are_browsed_and_traced_from_an_offset(world: World) -> None:
     topic = await world.topic()
     ids = await world.publish(topic, *map(str, range(25)))

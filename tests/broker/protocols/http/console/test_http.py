@@ -432,7 +432,7 @@ async def test_delayed_messages_are_moved_and_cancelled(world: World, root: Visi
     moved, cancelled = await world.publish(topic, "a", "b", deliver_after=3_600)
     page = await root.get("delayed", topic=topic)
     assert (await root.submit(page, "move-delayed", moved, due="soon")).status == 400
-    assert "Moved" in (await root.submit(page, "move-delayed", moved, due="0s")).text
+    assert "Released" in (await root.submit(page, "move-delayed", moved, due="0s")).text
     await eventually(lambda: world.backlog(topic), 1)
     question = await root.submit(page, "cancel-delayed", cancelled)
     assert await world.client.admin.schedule.count(topic) == 1
