@@ -17,6 +17,7 @@ from broker.service.administration.routed_subscriptions import RoutedSubscriptio
 from broker.service.administration.routing import Routing, Work
 from broker.service.administration.subscribing import Subscribing
 from broker.topic.schedule.remaining import delayed_messages_error
+from magnetar.admin.optional_names import LEFT_OUT
 from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
 from magnetar.admin.topics import MAX_UINT64
 from magnetar.errors import InvalidArgument, ResourceInUse
@@ -174,7 +175,7 @@ class RoutedTopics:
 
         def forget(min_idle_ms: int) -> Work[int]:
             return lambda owner, name: owner.topics.forget_producers(
-                name, min_idle_ms, prefix=prefix
+                name, min_idle_ms, prefix=prefix or LEFT_OUT
             )
 
         if len(await self._routing.names(topic)) > 1:

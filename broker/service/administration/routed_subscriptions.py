@@ -14,6 +14,7 @@ from broker.service.administration.routing import Routing
 from broker.service.administration.subscribing import Subscribing
 from broker.topic.state.subscription_name import SEPARATOR
 from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
+from magnetar.admin.optional_names import LEFT_OUT
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.enums import InitialPosition
 from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
@@ -57,7 +58,10 @@ class RoutedSubscriptions:
 
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         found = await self._routing.at_subscribed_partitions(
-            topic, lambda owner, name: owner.subscriptions.stats(name, subscription, member=member)
+            topic,
+            lambda owner, name: owner.subscriptions.stats(
+                name, subscription, member=member or LEFT_OUT
+            ),
         )
         return found[0] if len(found) == 1 else sum_of_partitions(found)
 
@@ -81,7 +85,7 @@ class RoutedSubscriptions:
         await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.delete(
-                name, subscription, force, member=member
+                name, subscription, force, member=member or LEFT_OUT
             ),
         )
 
@@ -102,7 +106,9 @@ class RoutedSubscriptions:
             return
         await self._routing.at_subscribed_partitions(
             topic,
-            lambda owner, name: owner.subscriptions.seek(name, subscription, where, member=member),
+            lambda owner, name: owner.subscriptions.seek(
+                name, subscription, where, member=member or LEFT_OUT
+            ),
         )
 
     async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
@@ -126,7 +132,7 @@ class RoutedSubscriptions:
             await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.skip(
-                    name, subscription, messages, member=member
+                    name, subscription, messages, member=member or LEFT_OUT
                 ),
             )
         )
@@ -161,7 +167,7 @@ class RoutedSubscriptions:
             await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.clear_backlog(
-                    name, subscription, member=member
+                    name, subscription, member=member or LEFT_OUT
                 ),
             )
         )
@@ -182,7 +188,7 @@ class RoutedSubscriptions:
             await self._routing.at_subscribed_partitions(
                 topic,
                 lambda owner, name: owner.subscriptions.expire(
-                    name, subscription, older_than_ms, member=member
+                    name, subscription, older_than_ms, member=member or LEFT_OUT
                 ),
             )
         )
@@ -207,7 +213,7 @@ class RoutedSubscriptions:
                 seek_to=seek_to,
                 skip=skip,
                 older_than_ms=older_than_ms,
-                member=member,
+                member=member or LEFT_OUT,
             ),
         )
         return sum_of_previews(found)
@@ -224,7 +230,7 @@ class RoutedSubscriptions:
         return await self._routing.at_owner(
             names[0],
             lambda owner, name: owner.subscriptions.analyze_backlog(
-                name, subscription, member=member, start=start
+                name, subscription, member=member or LEFT_OUT, start=start
             ),
         )
 
@@ -247,7 +253,11 @@ class RoutedSubscriptions:
         found = await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.peek(
-                name, subscription, max_messages, member=member, after=starts.get(name, ())
+                name,
+                subscription,
+                max_messages,
+                member=member or LEFT_OUT,
+                after=starts.get(name, ()),
             ),
         )
         if len(found) == 1:

@@ -34,6 +34,7 @@ Modules:
   types, which brokers use too.
 - `backlog_rows`: subscriptions, queues, groups and MQTT sessions in one table.
 - `destructive`: which commands of findings discard something, and what is offered instead.
+- `optional_names`: refuses an empty name where leaving it out means "all".
 - `pages`: selects a page of a list.
 - `sync`: the blocking version of the API.
 - `methods`: how each gRPC method is authorized, retried and audited.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from magnetar.admin.optional_names import LEFT_OUT
+
 
 @dataclass(frozen=True, slots=True, order=True)
 class Acl:
@@ -28,19 +30,19 @@ class Acl:
 
 @dataclass(frozen=True, slots=True)
 class AclFilter:
-    """Selects the ACLs that have the given values. An empty field matches any value.
+    """Selects the ACLs that have the given values. A field that is left out matches any value.
 
     The pattern type `match` selects the ACLs that apply to `name`: its own, those of its prefixes
     and those of `*`.
     """
 
-    principal: str = ""
-    operation: str = ""
-    resource_type: str = ""
-    name: str = ""
-    pattern_type: str = ""
-    permission: str = ""
-    host: str = ""
+    principal: str = LEFT_OUT
+    operation: str = LEFT_OUT
+    resource_type: str = LEFT_OUT
+    name: str = LEFT_OUT
+    pattern_type: str = LEFT_OUT
+    permission: str = LEFT_OUT
+    host: str = LEFT_OUT
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import fields
 
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.admin.codec import fill, read
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.transport import Transport, invoke
 from magnetar.wire import admin_pb2 as pb
 
@@ -54,15 +56,17 @@ class Acls:
 
         Args:
             namespace: The namespace, as `tenant/namespace`.
-            matching: Selects the ACLs. An empty filter selects all.
+            matching: Selects the ACLs. A filter without fields selects all.
 
         Returns:
             The deleted ACLs.
 
         Raises:
             ResourceNotFound: The namespace does not exist.
-            InvalidArgument: The filter is invalid.
+            InvalidArgument: The filter is invalid, or one of its values is empty.
         """
+        for field in fields(matching):
+            optional_name(getattr(matching, field.name), field.name)
         return await self._call("DeleteAcls", namespace, matching)
 
     async def _call(self, method: str, namespace: str, matching: AclFilter) -> tuple[Acl, ...]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 from magnetar.admin.codec import read
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
@@ -46,13 +47,13 @@ class Backups:
         reply = await invoke(self._transport, "GetBackupStatus", request, pb.BackupStatusReply)
         return read(BackupStatus, reply)
 
-    async def cancel(self, backup_id: str = "") -> BackupRun:
+    async def cancel(self, backup_id: str | None = None) -> BackupRun:
         """Ask the running backup to stop. The next backup reuses what it has copied.
 
         A backup that has already copied everything is still completed.
 
         Args:
-            backup_id: Cancel only this backup. Empty means whichever is running.
+            backup_id: Cancel only this backup. None means whichever is running.
 
         Returns:
             The backup, which ends shortly. `status` tells how.
@@ -60,7 +61,7 @@ class Backups:
         Raises:
             ResourceNotFound: No such backup is running.
         """
-        request = pb.CancelBackupRequest(backup_id=backup_id)
+        request = pb.CancelBackupRequest(backup_id=optional_name(backup_id, "backup_id"))
         reply = await invoke(self._transport, "CancelBackup", request, pb.BackupReply)
         return read(BackupRun, reply.backup)
 
@@ -81,27 +82,28 @@ class Backups:
         self,
         topic: str,
         *,
-        backup_id: str = "",
-        new_topic: str = "",
-        suspend_expiry: bool = False,
+        backup_id: str | None = None,
+        new_topic: str | None = None,
+        suspend_expiry: bool | None = None,
         skip_damaged: bool = False,
     ) -> TopicRestore:
         """Start to restore one topic with its positions. Follow it with `restore_status`.
 
         Args:
             topic: The topic's name in the backup.
-            backup_id: A backup in the brokers' store. Empty means this cluster's newest backup
+            backup_id: A backup in the brokers' store. None means this cluster's newest backup
                 that has the topic.
-            new_topic: The name under which to restore it. Empty means the same name.
+            new_topic: The name under which to restore it. None means the same name.
             suspend_expiry: Set the topic's policy `expiry_suspended`, so that old messages stay.
+                False lets them expire. One of the two is required if they could expire at once.
             skip_damaged: Restore the intact parts of a damaged backup, instead of failing.
 
         Returns:
             The restore, which has just begun.
 
         Raises:
-            InvalidArgument: A name is not that of a whole persistent topic, or the topic would
-                exceed a limit.
+            InvalidArgument: A name is not that of a whole persistent topic, the topic would
+                exceed a limit, or `suspend_expiry` is required.
             NotSupported: The broker has no store, the new topic would be replicated, or the
                 cluster is being upgraded.
             ResourceExists: A topic has the new name.
@@ -110,8 +112,8 @@ class Backups:
         """
         request = pb.RestoreTopicRequest(
             source=topic,
-            backup_id=backup_id,
-            new_topic=new_topic,
+            backup_id=optional_name(backup_id, "backup_id"),
+            new_topic=optional_name(new_topic, "new_topic"),
             suspend_expiry=suspend_expiry,
             skip_damaged=skip_damaged,
         )

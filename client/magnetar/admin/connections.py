@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from magnetar.admin.codec import page_message, read
 from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
@@ -81,7 +82,7 @@ class Connections:
         reply = await invoke(self._transport, "ListConnections", request, pb.ConnectionsReply)
         return read(ConnectionInfo, reply.connections[0])
 
-    async def close(self, connection_id: str, *, tenant: str = "") -> None:
+    async def close(self, connection_id: str, *, tenant: str | None = None) -> None:
         """Close a connection. Most clients connect again by themselves.
 
         Args:
@@ -91,10 +92,12 @@ class Connections:
         Raises:
             ResourceNotFound: There is no such connection, or it does not use the tenant.
         """
-        request = pb.CloseConnectionsRequest(tenant=tenant, connection_id=connection_id)
+        request = pb.CloseConnectionsRequest(
+            tenant=optional_name(tenant, "tenant"), connection_id=connection_id
+        )
         await invoke(self._transport, "CloseConnections", request, pb.ClosedConnectionsReply)
 
-    async def close_user(self, user: str, *, tenant: str = "") -> ClosedConnections:
+    async def close_user(self, user: str, *, tenant: str | None = None) -> ClosedConnections:
         """Close all connections of a user, at all brokers. The user can still log in.
 
         Args:
@@ -104,7 +107,7 @@ class Connections:
         Returns:
             The number of closed connections, and the brokers that did not confirm the call.
         """
-        request = pb.CloseConnectionsRequest(tenant=tenant, user=user)
+        request = pb.CloseConnectionsRequest(tenant=optional_name(tenant, "tenant"), user=user)
         reply = await invoke(
             self._transport, "CloseConnections", request, pb.ClosedConnectionsReply
         )

@@ -6,6 +6,7 @@ from typing import Final
 
 from magnetar.admin.codec import fill, read
 from magnetar.admin.group_values import GroupDetails, GroupList, OffsetReset
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
@@ -62,7 +63,7 @@ class Groups:
         value: int | None = None,
         *,
         namespace: str = DEFAULT,
-        topic: str = "",
+        topic: str | None = None,
         partition: int | None = None,
     ) -> OffsetReset:
         """Compute a group's new offsets, and change nothing. Pass the result to `reset`.
@@ -85,6 +86,7 @@ class Groups:
             TopicNotFound: There is no such topic or partition.
             ResourceInUse: The group has members.
         """
+        topic = optional_name(topic, "topic")
         try:
             request = pb.PreviewGroupResetRequest(
                 namespace=namespace,

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from magnetar.admin.acl_values import PatternPermission
 from magnetar.admin.codec import fill, read
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import Permission
@@ -26,7 +27,7 @@ class Permissions:
         tenant: str = "",
         namespace: str = "",
         topic: str = "",
-        subscription_prefix: str = "",
+        subscription_prefix: str | None = None,
     ) -> tuple[Permission, ...]:
         """Replace a role's permissions on a tenant, a namespace or a topic.
 
@@ -40,7 +41,7 @@ class Permissions:
             namespace: The namespace, as `tenant/namespace`.
             topic: The topic's name. The grant covers all its partitions.
             subscription_prefix: Limits `"consume"` to subscriptions whose names start with this
-                prefix. Empty means all subscriptions.
+                prefix. None means all subscriptions.
 
         Returns:
             All permissions of the tenant, or of the namespace and its topics.
@@ -58,7 +59,7 @@ class Permissions:
                 topic=topic and full(topic),
                 role=role,
                 actions=[actions] if isinstance(actions, str) else actions,
-                subscription_prefix=subscription_prefix,
+                subscription_prefix=optional_name(subscription_prefix, "subscription_prefix"),
             ),
         )
 

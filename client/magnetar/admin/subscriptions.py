@@ -7,6 +7,7 @@ from datetime import datetime
 
 from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList, DiscardPreview
 from magnetar.admin.codec import id_message, id_of, page_message, read, where_message
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import PeekedMessages, StoredMessage, SubscriptionStats, Where
 from magnetar.admin.topics import MAX_UINT64, count, full
@@ -98,13 +99,15 @@ class Subscriptions:
         reply = await invoke(self._transport, "ListBacklogs", request, pb.BacklogsReply)
         return read(BacklogList, reply)
 
-    async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
+    async def stats(
+        self, topic: str, subscription: str, *, member: str | None = None
+    ) -> SubscriptionStats:
         """Return the statistics of a subscription.
 
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Returns:
             The backlog, the consumers, and the reasons why delivery is blocked, summed over all
@@ -115,7 +118,7 @@ class Subscriptions:
             SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.SubscriptionRequest(
-            topic=full(topic), subscription=subscription, member=member
+            topic=full(topic), subscription=subscription, member=optional_name(member, "member")
         )
         reply = await invoke(
             self._transport, "SubscriptionStats", request, pb.SubscriptionStatsReply
@@ -123,7 +126,7 @@ class Subscriptions:
         return read(SubscriptionStats, reply.stats)
 
     async def delete(
-        self, topic: str, subscription: str, force: bool = False, *, member: str = ""
+        self, topic: str, subscription: str, force: bool = False, *, member: str | None = None
     ) -> None:
         """Delete a subscription and its position.
 
@@ -131,7 +134,7 @@ class Subscriptions:
             topic: The topic's name.
             subscription: The subscription's name.
             force: Whether to disconnect its consumers instead of failing.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -139,12 +142,15 @@ class Subscriptions:
             ResourceInUse: Consumers are connected and `force` is false.
         """
         request = pb.DeleteSubscriptionRequest(
-            topic=full(topic), subscription=subscription, force=force, member=member
+            topic=full(topic),
+            subscription=subscription,
+            force=force,
+            member=optional_name(member, "member"),
         )
         await invoke(self._transport, "DeleteSubscription", request, pb.DoneReply)
 
     async def seek(
-        self, topic: str, subscription: str, where: Where | datetime, *, member: str = ""
+        self, topic: str, subscription: str, where: Where | datetime, *, member: str | None = None
     ) -> None:
         """Move a subscription to another position.
 
@@ -155,7 +161,7 @@ class Subscriptions:
             subscription: The subscription's name.
             where: The next message to deliver, as a `MessageId`, an `InitialPosition`, a datetime,
                 or a time in milliseconds since the epoch.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Raises:
             TopicNotFound: The topic does not exist.
@@ -164,7 +170,10 @@ class Subscriptions:
                 topic has several partitions.
         """
         request = pb.SeekSubscriptionRequest(
-            topic=full(topic), subscription=subscription, where=where_message(where), member=member
+            topic=full(topic),
+            subscription=subscription,
+            where=where_message(where),
+            member=optional_name(member, "member"),
         )
         await invoke(self._transport, "SeekSubscription", request, pb.DoneReply)
 
@@ -186,14 +195,16 @@ class Subscriptions:
         )
         await invoke(self._transport, "SeekSubscriptionAfter", request, pb.DoneReply)
 
-    async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
+    async def skip(
+        self, topic: str, subscription: str, messages: int, *, member: str | None = None
+    ) -> int:
         """Acknowledge the next messages of the backlog without consuming them.
 
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
             messages: The number of messages to skip in each partition.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Returns:
             The total number of skipped messages.
@@ -206,7 +217,7 @@ class Subscriptions:
             topic=full(topic),
             subscription=subscription,
             messages=count(messages, "messages", MAX_UINT64),
-            member=member,
+            member=optional_name(member, "member"),
         )
         return (await invoke(self._transport, "SkipMessages", request, pb.CountReply)).count
 
@@ -265,7 +276,9 @@ class Subscriptions:
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
         await invoke(self._transport, "ReplicateSubscription", request, pb.DoneReply)
 
-    async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
+    async def clear_backlog(
+        self, topic: str, subscription: str, *, member: str | None = None
+    ) -> int:
         """Acknowledge the whole current backlog without consuming it.
 
         Delayed messages that are not due yet stay, unless the topic has the policy
@@ -274,7 +287,7 @@ class Subscriptions:
         Args:
             topic: The topic's name.
             subscription: The subscription's name.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Returns:
             The number of skipped messages.
@@ -284,12 +297,12 @@ class Subscriptions:
             SubscriptionNotFound: The subscription or member does not exist.
         """
         request = pb.SubscriptionRequest(
-            topic=full(topic), subscription=subscription, member=member
+            topic=full(topic), subscription=subscription, member=optional_name(member, "member")
         )
         return (await invoke(self._transport, "ClearBacklog", request, pb.CountReply)).count
 
     async def expire(
-        self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
+        self, topic: str, subscription: str, older_than_ms: int, *, member: str | None = None
     ) -> int:
         """Acknowledge old messages without consuming them.
 
@@ -300,7 +313,7 @@ class Subscriptions:
             subscription: The subscription's name.
             older_than_ms: Expire the messages that were stored more than this many milliseconds
                 ago.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Returns:
             The number of expired messages.
@@ -313,7 +326,7 @@ class Subscriptions:
             topic=full(topic),
             subscription=subscription,
             older_than_ms=count(older_than_ms, "older_than_ms", MAX_UINT64),
-            member=member,
+            member=optional_name(member, "member"),
         )
         return (await invoke(self._transport, "ExpireMessages", request, pb.CountReply)).count
 
@@ -325,7 +338,7 @@ class Subscriptions:
         seek_to: Where | None = None,
         skip: int | None = None,
         older_than_ms: int | None = None,
-        member: str = "",
+        member: str | None = None,
     ) -> DiscardPreview:
         """Count what `seek`, `skip`, `expire` or `clear_backlog` would discard, and change nothing.
 
@@ -337,7 +350,7 @@ class Subscriptions:
             seek_to: The position for `seek`.
             skip: The number of messages for `skip`.
             older_than_ms: The age for `expire`.
-            member: For a broadcast subscription, one consumer's name. Empty means all consumers.
+            member: For a broadcast subscription, one consumer's name. None means all consumers.
 
         Returns:
             The numbers of messages that would be skipped and repeated.
@@ -351,7 +364,7 @@ class Subscriptions:
         request = pb.PreviewDiscardRequest(
             topic=full(topic),
             subscription=subscription,
-            member=member,
+            member=optional_name(member, "member"),
             seek_to=None if seek_to is None else where_message(seek_to),
         )
         if skip is not None:
@@ -362,7 +375,12 @@ class Subscriptions:
         return read(DiscardPreview, reply)
 
     async def analyze_backlog(
-        self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
+        self,
+        topic: str,
+        subscription: str,
+        *,
+        member: str | None = None,
+        start: MessageId | None = None,
     ) -> BacklogAnalysis:
         """Read a backlog, and count the messages that the subscription's filter accepts.
 
@@ -371,7 +389,7 @@ class Subscriptions:
         Args:
             topic: The name of a partition, or of a topic without partitions.
             subscription: The subscription's name.
-            member: For a broadcast subscription, one consumer's name. Empty means the slowest.
+            member: For a broadcast subscription, one consumer's name. None means the slowest.
             start: An id in the first entry to read. None means the start of the backlog.
 
         Returns:
@@ -386,7 +404,7 @@ class Subscriptions:
         request = pb.AnalyzeBacklogRequest(
             topic=full(topic),
             subscription=subscription,
-            member=member,
+            member=optional_name(member, "member"),
             start=None if start is None else id_message(start),
         )
         reply = await invoke(self._transport, "AnalyzeBacklog", request, pb.AnalyzeBacklogReply)
@@ -398,7 +416,7 @@ class Subscriptions:
         subscription: str,
         max_messages: int = 1,
         *,
-        member: str = "",
+        member: str | None = None,
         after: Sequence[MessageId] = (),
     ) -> PeekedMessages:
         """Return a subscription's next unacknowledged messages without consuming them.
@@ -428,7 +446,7 @@ class Subscriptions:
             topic=full(topic),
             subscription=subscription,
             max_messages=count(max_messages, "max_messages"),
-            member=member,
+            member=optional_name(member, "member"),
             after=map(id_message, after),
         )
         reply = await invoke(self._transport, "PeekMessages", request, pb.PeekMessagesReply)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from magnetar.admin.codec import policy_message, policy_of, read
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.topics import full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.admin.values import (
@@ -251,19 +253,29 @@ class Namespaces:
         await invoke(self._transport, "DeleteNamespace", request, pb.DoneReply)
 
 
+def _level(namespace: str | None, topic: str | None) -> dict[str, Any]:
+    topic = optional_name(topic, "topic")
+    return {"namespace": optional_name(namespace, "namespace"), "topic": topic and full(topic)}
+
+
 class Policies:
     """Reads and changes policies, as `client.admin.policies`.
 
     Each call applies to the given namespace or topic. If neither is given, the call applies to the
-    cluster. Topic policies override namespace policies, and namespace policies override cluster
-    policies. The `effective` method lists all policies and their meanings.
+    cluster. An empty name raises InvalidArgument. Topic policies override namespace policies, and
+    namespace policies override cluster policies. The `effective` method lists all policies and
+    their meanings.
     """
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
 
     async def set(
-        self, changes: Mapping[str, PolicyValue | None], *, namespace: str = "", topic: str = ""
+        self,
+        changes: Mapping[str, PolicyValue | None],
+        *,
+        namespace: str | None = None,
+        topic: str | None = None,
     ) -> dict[str, PolicyValue]:
         """Set or remove the policies of the cluster, a namespace or a topic.
 
@@ -282,7 +294,7 @@ class Policies:
             ResourceNotFound: `namespace` does not exist.
             TopicNotFound: The namespace of `topic` does not exist.
         """
-        request = pb.SetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
+        request = pb.SetPoliciesRequest(**_level(namespace, topic))
         for name, value in changes.items():
             change = request.changes.add(name=name)
             if value is not None:
@@ -290,7 +302,9 @@ class Policies:
         reply = await invoke(self._transport, "SetPolicies", request, pb.PoliciesReply)
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
-    async def get(self, *, namespace: str = "", topic: str = "") -> dict[str, PolicyValue]:
+    async def get(
+        self, *, namespace: str | None = None, topic: str | None = None
+    ) -> dict[str, PolicyValue]:
         """Return the policies set on the cluster, a namespace or a topic, without inherited ones.
 
         Args:
@@ -304,12 +318,12 @@ class Policies:
             InvalidArgument: Both `namespace` and `topic` are given.
             ResourceNotFound: The namespace does not exist.
         """
-        request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
+        request = pb.GetPoliciesRequest(**_level(namespace, topic))
         reply = await invoke(self._transport, "GetPolicies", request, pb.PoliciesReply)
         return {name: policy_of(value) for name, value in reply.policies.items()}
 
     async def effective(
-        self, *, namespace: str = "", topic: str = ""
+        self, *, namespace: str | None = None, topic: str | None = None
     ) -> tuple[EffectivePolicy, ...]:
         """Return the effective value of every policy, including inherited ones and defaults.
 
@@ -324,7 +338,7 @@ class Policies:
             InvalidArgument: Both `namespace` and `topic` are given.
             ResourceNotFound: The namespace does not exist.
         """
-        request = pb.GetPoliciesRequest(namespace=namespace, topic=topic and full(topic))
+        request = pb.GetPoliciesRequest(**_level(namespace, topic))
         reply = await invoke(
             self._transport, "EffectivePolicies", request, pb.EffectivePoliciesReply
         )

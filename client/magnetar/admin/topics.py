@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from magnetar.admin.codec import id_message, id_of, read
+from magnetar.admin.optional_names import optional_name
 from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement, check_range
 from magnetar.admin.topic_values import SpaceReport, TopicInfo, TopicPage, TopicStats
 from magnetar.admin.transport import Transport, invoke
@@ -245,7 +246,7 @@ class Topics:
         request = pb.TopicRequest(topic=full(topic))
         return (await invoke(self._transport, "TruncateTopic", request, pb.CountReply)).count
 
-    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
+    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str | None = None) -> int:
         """Make a topic forget the producer names that are no longer used.
 
         The topic no longer recognises the messages of these names as duplicates. It keeps a name
@@ -267,7 +268,9 @@ class Topics:
             NotSupported: An owner of the topic runs a release without this call.
         """
         request = pb.ForgetProducersRequest(
-            topic=full(topic), idle_ms=count(idle_ms, "idle_ms", MAX_UINT64), prefix=prefix
+            topic=full(topic),
+            idle_ms=count(idle_ms, "idle_ms", MAX_UINT64),
+            prefix=optional_name(prefix, "prefix"),
         )
         return (await invoke(self._transport, "ForgetProducers", request, pb.CountReply)).count
 

@@ -45,6 +45,7 @@ from magnetar.cli.operating.offline_tools import add_offline_tools
 from magnetar.cli.operating.servers import add_servers
 from magnetar.cli.options import DEFAULT_URL
 from magnetar.cli.parsing.bash_words import whole_words
+from magnetar.cli.parsing.empty_names import refuse_empty_names
 from magnetar.cli.parsing.option_order import reordered
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.words import canonical_spelling
@@ -101,6 +102,7 @@ class Commands(TaskGroup):
         """Parse the global options, wherever they are."""
         line = reordered(ctx, args)
         prepare_help(line.commands)
+        refuse_empty_names(line.commands)
         return super().parse_args(ctx, line.words)
 
     def invoke(self, ctx: Any) -> Any:

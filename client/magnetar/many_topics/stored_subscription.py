@@ -105,7 +105,7 @@ class StoredSubscription:
             is_earliest = where == MessageId.earliest
             where = InitialPosition.Earliest if is_earliest else InitialPosition.Latest
         await Subscriptions(self._broker_of(topic)).seek(
-            topic.full, self._name, where, member=self._member
+            topic.full, self._name, where, member=self._member or None
         )
 
     def _broker_of(self, topic: TopicName) -> AnyBroker:

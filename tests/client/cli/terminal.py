@@ -1,19 +1,20 @@
-"""A terminal on which the user presses Ctrl-C as soon as a command waits."""
+"""A terminal, on which the user answers each question with the next of the given lines."""
 
 from __future__ import annotations
 
 from types import SimpleNamespace
 
 import pytest
+import typer
 
-from magnetar.cli.admin import discards
+from magnetar.cli.admin import arguments
 
 
 @pytest.fixture
-def terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    def interrupt(_seconds: float) -> None:
-        raise KeyboardInterrupt
-
+def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The answers. Without one, the user presses only Enter."""
+    answers: list[str] = []
     tty = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr(discards, "sys", SimpleNamespace(stdin=tty, stderr=tty))
-    monkeypatch.setattr(discards, "time", SimpleNamespace(sleep=interrupt))
+    monkeypatch.setattr(arguments, "sys", SimpleNamespace(stdin=tty))
+    monkeypatch.setattr(typer, "prompt", lambda *_, **__: answers.pop(0) if answers else "")
+    return answers

@@ -98,7 +98,7 @@ def test_tenants_namespaces_and_policies(shell: Shell) -> None:
     shown = shell.text("policies effective --topic shop/orders/x")
     assert "deduplication" in shown and "topic" in shown
     assert isinstance(shell.error("tenants delete shop --yes"), ResourceInUse)
-    assert "retention" in str(shell.error("policies set retention=1"))
+    assert "retention" in str(shell.error("policies set retention=1 --cluster"))
     shell.text("namespaces delete shop/orders --yes")
     shell.text("tenants delete shop --yes")
     assert shell.text("tenants list") == "public\n"
@@ -113,7 +113,7 @@ def test_topics_from_the_first_to_the_last_day(shell: Shell, url: str) -> None:
         {"topic": "persistent://public/default/parts", "partitions": 2}
     ]
     assert len(shell.json("topics list --limit 1")) == 1
-    assert shell.json("topics grow parts 3")["partitions"] == 3
+    assert shell.json("topics resize parts 3 --unordered")["partitions"] == 3
     assert shell.json("topics get orders")["properties"] == {"team": "shop"}
     stats = shell.json("topics stats orders")
     assert (stats["messages"], stats["incoming"]["messages"]) == (2, 2)
@@ -191,6 +191,7 @@ def test_what_is_scheduled_is_listed_cancelled_and_moved(shell: Shell, url: str)
     assert str(kept) in shell.text("schedule list orders --before 90m")
     listed = shell.json("schedule list orders")
     assert [one["scheduled_id"] for one in listed] == [str(kept), str(moved)]
+    assert "in the past; add --yes" in str(shell.error(f"schedule move orders {moved} 2020-01-31"))
     assert shell.text(f"schedule move orders {moved} 30m") == "moved\n"
     assert [one["scheduled_id"] for one in shell.json("schedule list orders")] == [
         str(moved),
@@ -314,16 +315,9 @@ def test_every_command_has_help() -> None:
         assert done.exit_code == 0 and "Commands:" in done.stdout, noun
 
 
-def test_policies_say_whom_they_concern(shell: Shell) -> None:
-    shell.text("topics create orders")
-
-    everywhere = shell.run("policies set retention_minutes=1h")
-    meant = shell.run("policies set retention_minutes=1h --cluster")
-    one = shell.run("policies set retention_minutes=1h --topic orders")
-
-    assert "changed for the whole cluster" in everywhere.stderr
-    assert meant.stderr == one.stderr == ""
-    assert everywhere.stdout == meant.stdout == one.stdout != ""
+def test_a_policy_needs_exactly_one_level(shell: Shell) -> None:
+    assert "has no level" in str(shell.error("policies set retention_minutes=1h"))
+    assert "retention_minutes" not in shell.json("policies get")
     error = shell.error("policies set retention_minutes=1h --cluster --topic orders")
     assert "cannot be combined" in str(error)
 

@@ -8,22 +8,23 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
 from magnetar import Client, ConsumerType
 from magnetar.admin.topics import Topics
-from magnetar.cli.admin import discards
 from magnetar.cli.resources.commands import apply
 from magnetar.errors import OperationTimeout, ResourceInUse
 from metadata.topics import TopicRepository
 from tests.broker.access.guarded import ORDERS, SECRET, access, client
 from tests.broker.peers.sites import sites
 from tests.client.cli.resource_site import Site
+from tests.client.cli.terminal import terminal
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
+
+__all__ = ["terminal"]
 
 EVERYTHING = """\
 version: 1
@@ -245,7 +246,7 @@ async def test_an_inherited_discard_needs_the_option(site: Site) -> None:
         assert discard["text"] == "topic shop/sales/orders: the time to live is shorter"
         assert discard["line"] == len(file.splitlines())
     assert await site.export() == before
-    await site.apply(file, "--allow-discard")
+    await site.apply(file, "--yes")
     assert "message_ttl_ms: 1h" in await site.export()
 
 
@@ -267,26 +268,24 @@ async def test_policies_that_reach_a_new_peer_need_the_option() -> None:
         assert not (await empty.apply(file))["changes"]
 
 
-async def test_a_file_that_discards_says_how_many_and_waits_on_a_terminal(site: Site) -> None:
+async def test_a_file_that_discards_says_how_many_and_asks_on_a_terminal(
+    site: Site, terminal: list[str]
+) -> None:
     await site.apply(sales("topics: {orders: {subscriptions: [s]}}"))
     async with client(site.node, "root") as root:
         await (await root.create_producer(ORDERS)).send(b"kept")
     file, before = sales("policies: {message_ttl_ms: 1h}"), await site.export()
-    tty = SimpleNamespace(isatty=lambda: True)
 
-    assert (await site.apply(file, result="refused"))["messages_at_risk"] == 1
-    with (
-        patch.object(discards, "sys", SimpleNamespace(stdin=tty, stderr=tty)),
-        patch("magnetar.cli.resources.commands._pause", side_effect=KeyboardInterrupt),
-    ):
-        stopped = await site.run("apply", "-", "--allow-discard", file=file)
-        assert await site.export() == before
-        done = await site.run("apply", "-", "--allow-discard", "--yes", file=file)
+    assert (await site.apply(file, "--dry-run", result="refused"))["messages_at_risk"] == 1
+    stopped = await site.run("apply", "-", file=file)
+    assert await site.export() == before
+    terminal.append("apply")
+    done = await site.run("apply", "-", file=file)
 
-    assert (stopped.exit_code, done.exit_code) == (130, 0)
+    assert (stopped.exit_code, done.exit_code) == (1, 0)
     assert "about to set policies of namespace shop/sales" in stopped.stderr
-    assert "this file can discard up to 1 message" in stopped.stderr
-    assert "these changes can discard up to 1 message" in done.stderr
+    assert "This file can discard up to 1 message" in stopped.stderr
+    assert "message_ttl_ms: 1h" in await site.export()
 
 
 async def test_a_first_subscription_gets_the_stored_messages(site: Site) -> None:

@@ -56,7 +56,7 @@ def test_create_can_be_repeated_on_request(orders: str, shell: Shell, line: str)
 
 
 def test_an_unknown_policy_gets_a_short_hint(shell: Shell) -> None:
-    text = str(shell.error("policies set retention=7d"))
+    text = str(shell.error("policies set retention=7d --cluster"))
 
     assert "did you mean retention_minutes or retention_bytes?" in text
     assert "ack_quorum" not in text

@@ -10,6 +10,7 @@ import pytest
 from magnetar import ConsumerType, InitialPosition
 from magnetar.admin import sync
 from magnetar.admin.backlog_values import DiscardPreview
+from magnetar.admin.resource_document import Plan, Remark
 from magnetar.admin.topic_values import GroupStats, TopicStats
 from magnetar.cli.admin import policy_discards
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported, RequestFailed
@@ -209,67 +210,95 @@ def test_a_topic_that_cannot_be_counted_is_still_deleted(orders, shell, monkeypa
 
 
 @pytest.mark.parametrize(
-    ("option", "level"),
+    ("option", "level", "answer"),
     [
-        ("", "the whole cluster"),
-        ("--namespace public/default", "namespace public/default"),
-        ("--topic orders", "topic orders"),
+        ("--cluster", "the whole cluster", "cluster"),
+        ("--namespace public/default", "namespace public/default", "public/default"),
+        ("--topic orders", "topic orders", "orders"),
     ],
 )
-def test_ctrl_c_stops_a_policy_that_discards(orders, shell, terminal, option, level):
-    done = shell.run(f"policies set message_ttl_ms=1h {option}")
+def test_a_policy_that_discards_asks_on_a_terminal(orders, shell, terminal, option, level, answer):
+    line = f"policies set message_ttl_ms=1h {option}"
 
-    assert done.exit_code == 130
+    done = shell.run(line)
+
+    assert "not confirmed" in str(done.exception)
     assert f"policies of {level}, and can discard up to 10 messages" in done.stderr
     assert "orders (10 messages, backlog 10): the time to live is shorter" in done.stderr
-    assert shell.json(f"policies get {option}").get("message_ttl_ms") is None
+    assert not any(
+        x.value
+        for x in orders.admin.policies.effective(topic="orders")
+        if x.name == "message_ttl_ms"
+    )
+    terminal.append(answer)
+    assert shell.json(line)["message_ttl_ms"] == 3_600_000
 
 
 @pytest.mark.parametrize(
     "words",
     [
-        "message_ttl_ms=1h --yes",
-        "max_producers_per_topic=5",
+        "max_producers_per_topic=5 --cluster",
         "message_ttl_ms=1h --topic empty",
         "message_ttl_ms=1h --topic missing",
     ],
 )
-def test_a_harmless_or_confirmed_policy_does_not_wait(orders, shell, terminal, words):
+def test_a_harmless_policy_needs_no_consent(orders, shell, words):
     orders.admin.topics.create("empty")
 
     done = shell.run(f"policies set {words}")
 
     assert done.exit_code == 0
-    assert ("can discard" in done.stderr) == ("--yes" in words)
+    assert "can discard" not in done.stderr
 
 
-def test_a_script_changes_a_policy_at_once_and_gets_the_count(orders, shell):
-    done = shell.run("policies set message_ttl_ms=1h --topic orders --json")
+def test_a_script_needs_yes_for_a_policy_that_discards(orders, shell):
+    line = "policies set message_ttl_ms=1h --topic orders --json"
+    assert "can discard up to 10 messages; add --yes" in str(shell.error(line))
+    assert orders.admin.policies.get(topic="orders") == {}
+
+    done = shell.run(f"{line} --yes")
 
     assert json.loads(done.stdout) == {"message_ttl_ms": 3_600_000}
     assert "the change is made, and can discard up to 10 messages" in done.stderr
-    assert "Ctrl-C" not in done.stderr
+
+
+def test_removing_a_policy_that_kept_messages_needs_consent(orders, shell):
+    shell.text("policies set message_ttl_ms=0 --topic orders")
+    shell.text("policies set message_ttl_ms=1h --namespace public/default")
+
+    assert "add --yes" in str(shell.error("policies set message_ttl_ms= --topic orders"))
+    assert orders.admin.policies.get(topic="orders") == {"message_ttl_ms": 0}
+
+
+def test_a_policy_is_refused_if_the_brokers_cannot_plan_it(orders, shell, monkeypatch):
+    async def refuse(*_):
+        return Plan(mistakes=[Remark(("tenants", "public"), "the role may not plan")])
+
+    monkeypatch.setattr(policy_discards, "plan_document", refuse)
+
+    assert "may not plan" in str(shell.error("policies set message_ttl_ms=1h --topic orders"))
+    assert orders.admin.policies.get(topic="orders") == {}
+    shell.text("policies set message_ttl_ms=1h --topic orders --yes")
 
 
 def test_topics_beyond_the_limit_are_named_without_a_count(orders, shell, monkeypatch):
     monkeypatch.setattr(policy_discards, "MAX_COUNTED_TOPICS", 0)
 
-    done = shell.run("policies set message_ttl_ms=1h")
+    done = shell.run("policies set message_ttl_ms=1h --cluster --yes")
 
     assert "an unknown number of messages" in done.stderr
     assert "orders (not counted)" in done.stderr
 
 
-def test_a_policy_whose_check_fails_still_waits(orders, shell, terminal, monkeypatch):
+def test_a_policy_whose_check_fails_needs_consent(orders, shell, monkeypatch):
     async def fail(*_):
         raise RequestFailed("the metadata store does not respond")
 
     monkeypatch.setattr(policy_discards, "plan_document", fail)
 
-    done = shell.run("policies set message_ttl_ms=1h")
+    error = shell.error("policies set message_ttl_ms=1h --cluster")
 
-    assert done.exit_code == 130
-    assert "an unknown number of messages (the check failed: the metadata store" in done.stderr
+    assert "an unknown number of messages (the check failed: the metadata store" in str(error)
 
 
 def test_the_backlog_at_risk_includes_that_of_kafkas_groups(orders, shell, monkeypatch):

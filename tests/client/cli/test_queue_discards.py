@@ -46,25 +46,54 @@ def test_the_delayed_messages_of_an_exchange_are_counted(jobs, shell, url):
 
 
 @pytest.mark.parametrize("option", ["", "--operator"])
-def test_ctrl_c_stops_a_lower_limit(jobs, shell, terminal, option):
+def test_a_lower_limit_needs_consent(jobs, shell, option):
     shell.text(f"queues set-policy short ^jobs max-length=100 {option}")
     line = f"queues set-policy short ^jobs max-length=1 {option}"
 
     done = shell.run(line)
 
-    assert done.exit_code == 130
+    assert "add --yes" in str(done.exception)
     assert "discards 2 of its 3 waiting" in done.stderr
     assert jobs.admin.queues.get("jobs").messages == 3
     shell.text(f"{line} --yes")
 
 
-def test_ctrl_c_stops_an_import_with_a_lower_limit(jobs, url, terminal, tmp_path):
+def test_deleting_a_policy_that_hides_a_lower_limit_needs_consent(jobs, shell, terminal):
+    shell.text("queues set-policy long ^jobs max-length=100 --priority 1")
+    shell.text("queues set-policy short ^jobs max-length=1")
+
+    done = shell.run("queues delete-policy long")
+
+    assert "not confirmed" in str(done.exception)
+    assert "discards 2 of its 3 waiting" in done.stderr
+    assert len(jobs.admin.queues.policies()) == 2
+    terminal.append("long")
+    shell.text("queues delete-policy long")
+    shell.text("queues delete-policy short")
+
+
+def test_a_short_queue_over_a_topic_with_messages_needs_consent(jobs, shell):
+    for _ in range(3):
+        send_one(jobs, "mails", b"mail")
+
+    done = shell.run("queues create mails --argument x-max-length=1")
+
+    assert "add --yes" in str(done.exception)
+    assert "discards 2 of its 3 waiting" in done.stderr
+    shell.text("queues create empty --argument x-max-length=1")
+    shell.text("queues create mails --argument x-max-length=1 --yes")
+
+
+def test_an_import_with_a_lower_limit_needs_consent(jobs, url, tmp_path):
     policy = {"vhost": "/", "name": "short", "pattern": "^jobs", "definition": {"max-length": 1}}
     file = tmp_path / "definitions.json"
     file.write_text(json.dumps({"policies": [policy]}))
+    words = ["exchanges", "import", str(file), "--url", url]
 
-    done = CliRunner().invoke(app, ["exchanges", "import", str(file), "--url", url])
+    done = CliRunner().invoke(app, words)
 
-    assert done.exit_code == 130
+    assert "add --yes" in str(done.exception)
     assert "discards 2 of its 3 waiting" in done.stderr
     assert jobs.admin.queues.policies() == ()
+    assert CliRunner().invoke(app, [*words, "--yes"]).exit_code == 0
+    assert len(jobs.admin.queues.policies()) == 1

@@ -7,7 +7,7 @@ from typing import Final
 
 from pydantic import ConfigDict
 
-from broker.protocols.http.rest.models import ListOf, Model
+from broker.protocols.http.rest.models import ListOf, Model, Name
 from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.errors import InvalidArgument
@@ -38,13 +38,13 @@ class AclQuery(Model):
 
     model_config = ConfigDict(extra="forbid")
 
-    principal: str = ""
-    operation: str = ""
-    resource_type: str = ""
-    name: str = ""
-    pattern_type: str = ""
-    permission: str = ""
-    host: str = ""
+    principal: Name = ""
+    operation: Name = ""
+    resource_type: Name = ""
+    name: Name = ""
+    pattern_type: Name = ""
+    permission: Name = ""
+    host: Name = ""
 
 
 class RolePatterns(Model):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
-from broker.protocols.http.rest.models import Count, Model
+from broker.protocols.http.rest.models import Count, Model, Name
 from broker.protocols.http.rest.route import Call, RouteTable
 from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 
@@ -22,16 +22,19 @@ class BackupOptions(Model):
 class BackupChoice(Model):
     """Selects a backup. Without an id, it is the one that is running."""
 
-    backup_id: str = ""
+    backup_id: Name = ""
 
 
 class RestoreOptions(Model):
-    """By default, the topic keeps its name, and comes from the newest backup that has it."""
+    """By default, the topic keeps its name, and comes from the newest backup that has it.
+
+    `suspendExpiry` is required if restored messages could expire at once.
+    """
 
     topic: str
-    backup_id: str = ""
-    new_topic: str = ""
-    suspend_expiry: bool = False
+    backup_id: Name = ""
+    new_topic: Name = ""
+    suspend_expiry: bool | None = None
     skip_damaged: bool = False
 
 

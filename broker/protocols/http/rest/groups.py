@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Final, Literal
 
-from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Partitions
+from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Name, Partitions
 from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration.groups.values import ResetTarget
@@ -22,7 +22,7 @@ class ResetQuery(Model):
 
     to: Literal["earliest", "latest", "time", "offset", "shift"]
     value: Int64 | None = None
-    topic: str = ""
+    topic: Name = ""
     partition: Partitions | None = None
 
 

@@ -39,6 +39,8 @@ _NUMBER: Final = BeforeValidator(_not_boolean)
 Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX), _NUMBER]
 Count = Annotated[int, Field(ge=0, le=INT64_MAX), _NUMBER]
 Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
+Name = Annotated[str, Field(min_length=1)]
+"""Narrows a change. An empty one is refused, because it would count as left out."""
 Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
 
 

@@ -17,6 +17,7 @@ from broker.protocols.http.rest.models import (
     Force,
     MapOf,
     Model,
+    Name,
     Page,
     PartitionedTopic,
     Partitions,
@@ -446,7 +447,7 @@ class IdleNames(Model):
     """The producer names that begin with `prefix` and have been unused for `idleMs`."""
 
     idle_ms: Count
-    prefix: str = ""
+    prefix: Name = ""
 
 
 @ROUTES.add("DELETE", f"{TOPIC}/producerNames", "topics.forget_producers", query=IdleNames)

@@ -257,7 +257,7 @@ class ConnectionAdministration:
     async def close(self, tenant: str, connection_id: str, *, only_here: bool = False) -> None:
         """Close one connection. Raises ResourceNotFound, also if it does not use the tenant."""
         if not only_here and (other := self._broker_of(connection_id)) is not None:
-            await other.close(connection_id, tenant=tenant)
+            await other.close(connection_id, tenant=tenant or None)
             return
         self._register.end(self._own(tenant, connection_id), ClosedByAdministrator(REASON), tenant)
 
@@ -292,7 +292,7 @@ class ConnectionAdministration:
         results, unanswered = await ask_others(
             self._broker,
             self._peer,
-            lambda other: other.connections.close_user(user, tenant=tenant),
+            lambda other: other.connections.close_user(user, tenant=tenant or None),
             ANSWER_TIMEOUT_S,
             only_here=only_here,
         )

@@ -131,7 +131,7 @@ class RoutedGroups:
                 target.to,
                 target.value,
                 namespace=namespace,
-                topic=target.topic,
+                topic=target.topic or None,
                 partition=target.partition,
             ),
         )

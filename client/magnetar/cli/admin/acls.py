@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.admin.optional_names import LEFT_OUT
 from magnetar.cli.admin.arguments import Namespace, administration
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -114,13 +115,13 @@ def delete(
 ) -> None:
     """Delete the ACLs that match all given options, and print them."""
     wanted = AclFilter(
-        principal=principal,
-        operation=operation,
-        resource_type=resource_type,
-        name=name,
-        pattern_type=pattern_type,
-        permission=permission,
-        host=host,
+        principal=principal or LEFT_OUT,
+        operation=operation or LEFT_OUT,
+        resource_type=resource_type or LEFT_OUT,
+        name=name or LEFT_OUT,
+        pattern_type=pattern_type or LEFT_OUT,
+        permission=permission or LEFT_OUT,
+        host=host or LEFT_OUT,
     )
     if wanted in (AclFilter(), AclFilter(pattern_type="match")) and not everything:
         raise typer.BadParameter("no filter is given; add one, such as --principal, or add --all")

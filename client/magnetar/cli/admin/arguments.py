@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Annotated
@@ -85,6 +86,11 @@ def creating(if_not_exists: bool) -> Iterator[None]:
         note(f"nothing was changed: {error}")
 
 
+def can_ask() -> bool:
+    """Return whether a user can answer a question."""
+    return sys.stdin.isatty()
+
+
 def confirm(yes: bool, what: str, name: str) -> None:
     """Ask the user to confirm an action by typing the given name.
 
@@ -93,9 +99,7 @@ def confirm(yes: bool, what: str, name: str) -> None:
     """
     if yes:
         return
-    import sys
-
-    if not sys.stdin.isatty():
+    if not can_ask():
         raise InvalidArgument(f"confirmation required: this {what}; add --yes to confirm")
     typer.echo(f"This {what}.", err=True)
     if typer.prompt(f"Type {name} to confirm", default="", show_default=False, err=True) != name:

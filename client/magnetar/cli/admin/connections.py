@@ -118,10 +118,10 @@ def close(
         raise InvalidArgument("give either the id of a connection or --user")
     with administration(url) as admin:
         if connection_id:
-            admin.connections.close(connection_id, tenant=tenant)
+            admin.connections.close(connection_id, tenant=tenant or None)
             report_result(output, f"closed connection {connection_id}", closed=1)
             return
-        result = admin.connections.close_user(user, tenant=tenant)
+        result = admin.connections.close_user(user, tenant=tenant or None)
     report_result(output, f"closed {counted(result.closed, 'connection')}", closed=result.closed)
     if result.unanswered:
         raise ConnectionFailed(f"the user may have more connections: {_reasons(result.unanswered)}")

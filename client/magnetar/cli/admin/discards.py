@@ -5,13 +5,9 @@ A count that fails does not stop the command, which may be the remedy for a dama
 
 from __future__ import annotations
 
-import sys
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any, Final
-
-import typer
+from typing import TYPE_CHECKING, Any, Final
 
 from magnetar.cli.admin.arguments import confirm
 from magnetar.cli.formats import Format
@@ -21,16 +17,7 @@ from magnetar.errors import ConnectionFailed, MagnetarError
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 
-PAUSE_S: Final = 10
 SHOWN_LINES: Final = 20
-INTERRUPTED_STATUS: Final = 130
-
-NoPause = Annotated[
-    bool,
-    typer.Option(
-        "--yes", "-y", help="On a terminal, do not wait ten seconds before discarding messages."
-    ),
-]
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,37 +91,18 @@ def confirm_discard(
         confirm(yes, f"{what}, which discards {count(counter, at_most=at_most)}", name)
 
 
+def confirm_losses(yes: bool, what: str, name: str, losses: Sequence[str]) -> None:
+    """Like `confirm`, after a line for each topic or queue that can lose messages."""
+    for text in losses[:SHOWN_LINES]:
+        note(text)
+    if len(losses) > SHOWN_LINES:
+        note(f"and {len(losses) - SHOWN_LINES:,} more")
+    confirm(yes, what, name)
+
+
 def report_deletion(output: Format, text: str, discarded: Count, /, **values: Any) -> None:
     """Like `report_change`, with the number of discarded messages."""
     note(text)
     note(f"discarded {discarded}")
     if output.structured:
         dump(output, {**values, "messages": discarded.exact})
-
-
-def will_pause(yes: bool) -> bool:
-    """Return whether a command that asks no question waits before it discards messages."""
-    return not yes and sys.stdin.isatty() and sys.stderr.isatty()
-
-
-def announce(headline: str, details: Sequence[str], *, yes: bool) -> float:
-    """Say what a command is about to discard, and return the seconds that it must wait."""
-    note(f"{headline}{':' if details else ''}")
-    for text in details[:SHOWN_LINES]:
-        note(f"  {text}")
-    if len(details) > SHOWN_LINES:
-        note(f"  and {len(details) - SHOWN_LINES:,} more")
-    if not will_pause(yes):
-        return 0
-    note(f"press Ctrl-C within {PAUSE_S} s to change nothing; --yes skips this wait")
-    return PAUSE_S
-
-
-def announce_and_wait(headline: str, details: Sequence[str], *, yes: bool) -> None:
-    """Like `announce`, and wait. Ctrl-C ends the command."""
-    try:
-        if pause_s := announce(headline, details, yes=yes):
-            time.sleep(pause_s)
-    except KeyboardInterrupt:
-        note("nothing was changed")
-        raise typer.Exit(INTERRUPTED_STATUS) from None

@@ -195,7 +195,7 @@ def reset(
         kind, value = "time", past_ms(to)
     with administration(url) as admin:
         preview = admin.groups.preview_reset(
-            group, kind, value, namespace=namespace, topic=topic, partition=partition
+            group, kind, value, namespace=namespace, topic=topic or None, partition=partition
         )
         dump(output, preview) if output.structured else _show(preview)
         if kind == "time" and value and not output.structured:

@@ -79,7 +79,7 @@ def grant(
             tenant=tenant,
             namespace=namespace,
             topic=topic,
-            subscription_prefix=subscription_prefix,
+            subscription_prefix=subscription_prefix or None,
         )
     _print(found, output)
     after = _grant_of(found, role, topic)

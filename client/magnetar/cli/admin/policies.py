@@ -10,12 +10,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.admin.policy_text import format_policy_value, policy_changes
-from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, administration
-from magnetar.cli.admin.discards import (
-    Count,
-    NoPause,
-    announce_and_wait,
-)
+from magnetar.cli.admin.arguments import NamespaceOption, TopicOption, Yes, administration
+from magnetar.cli.admin.discards import Count, confirm_losses
 from magnetar.cli.connected import similar_topic_hint
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
@@ -43,20 +39,18 @@ def set_policies(
     ],
     namespace: NamespaceOption = "",
     topic: TopicOption = "",
-    cluster: Annotated[
-        bool, typer.Option("--cluster", help="Change the whole cluster, which is also the default.")
-    ] = False,
-    yes: NoPause = False,
+    cluster: Annotated[bool, typer.Option("--cluster", help="Change the whole cluster.")] = False,
+    yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Set policies on the cluster, a namespace or a topic.
 
-    Durations and sizes may have a unit, such as 7d or 10GB. `magnetar admin policies effective`
-    lists the names. The command prints all policies of that cluster, namespace or topic.
+    Give one of --cluster, --namespace and --topic. Durations and sizes may have a unit, such as 7d
+    or 10GB. `magnetar admin policies effective` lists the names. The command prints all policies of
+    that cluster, namespace or topic.
 
-    If the change can discard stored messages, the command first says how many. On a terminal, it
-    then leaves ten seconds for Ctrl-C.
+    If the change can discard stored messages, the command says how many, and asks for confirmation.
 
     \b
     magnetar admin policies set retention_minutes=7d --namespace shop/orders
@@ -70,24 +64,20 @@ def set_policies(
         flag = "--namespace" if changes[0].count("/") == 1 else "--topic"
         raise InvalidArgument(f"{changes[0]!r} is not NAME=VALUE; write {flag} before it")
     wanted = policy_changes(changes)
+    if not (cluster or namespace or topic):
+        raise InvalidArgument("the policy has no level; add --topic, --namespace or --cluster")
     with administration(url) as admin:
-        at_risk = _announce_discards(admin, wanted, namespace=namespace, topic=topic, yes=yes)
-        found = admin.policies.set(wanted, namespace=namespace, topic=topic)
+        at_risk = _confirm_discards(admin, wanted, namespace=namespace, topic=topic, yes=yes)
+        found = admin.policies.set(wanted, namespace=namespace or None, topic=topic or None)
         if at_risk is not None:
             note(f"the change is made, and can discard {at_risk}")
         _warn_if_missing(admin, topic)
-    if not (cluster or namespace or topic):
-        typer.echo(
-            "changed for the whole cluster; use --topic or --namespace to limit the change, or"
-            " --cluster to avoid this warning",
-            err=True,
-        )
     if found.get("retention_minutes") == 0 and int(found.get("retention_bytes", 0)) > 0:
         typer.echo("retention_bytes keeps nothing while retention_minutes is 0", err=True)
     _show(found, output)
 
 
-def _announce_discards(
+def _confirm_discards(
     admin: Admin,
     changes: Mapping[str, int | bool | str | None],
     *,
@@ -95,7 +85,7 @@ def _announce_discards(
     topic: str,
     yes: bool,
 ) -> Count | None:
-    """Say what the change can discard, and return that number, or None if there is nothing."""
+    """Ask before a change that can discard messages. Return their number, or None for none."""
     from magnetar.admin.sync import run_with
     from magnetar.cli.admin.policy_discards import at_risk_of_policies
 
@@ -114,11 +104,8 @@ def _announce_discards(
         if namespace
         else "the whole cluster"
     )
-    announce_and_wait(
-        f"this changes the policies of {level}, and can discard {found.total}",
-        found.details,
-        yes=yes,
-    )
+    what = f"changes the policies of {level}, and can discard {found.total}"
+    confirm_losses(yes, what, topic or namespace or "cluster", found.details)
     return found.total
 
 
@@ -150,7 +137,7 @@ def get(
     Inherited policies are left out.
     """
     with administration(url) as admin:
-        found = admin.policies.get(namespace=namespace, topic=topic)
+        found = admin.policies.get(namespace=namespace or None, topic=topic or None)
         _warn_if_missing(admin, topic)
     _show(found, output)
 
@@ -186,7 +173,7 @@ def effective(
     magnetar admin policies effective --topic shop/orders/created
     """
     with administration(url) as admin:
-        found = admin.policies.effective(namespace=namespace, topic=topic)
+        found = admin.policies.effective(namespace=namespace or None, topic=topic or None)
         _warn_if_missing(admin, topic)
     if output.structured:
         dump(output, found)

@@ -14,19 +14,20 @@ from typing import Final, NamedTuple
 from magnetar.admin.admin import Admin, transport_of
 from magnetar.admin.resource_document import Document
 from magnetar.admin.topic_values import TopicStats
-from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, stored_in, will_pause
+from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, stored_in
 from magnetar.cli.printing import counted
 from magnetar.cli.resources.requests import plan_document
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
+from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.topic import TopicName
 
 MAX_COUNTED_TOPICS: Final = 100
 """Counting loads a topic, so further ones are only named."""
 COUNTS_AT_ONCE: Final = 8
-SCRIPT_LIMIT_S: Final = 3.0
-TERMINAL_LIMIT_S: Final = 20.0
+LIMIT_S: Final = 20.0
 """How long the plan may take, and how long the counting may."""
+CONFIRMED_LIMIT_S: Final = 3.0
+"""With `--yes`, the count is only a report."""
 
 _OF_TOPIC: Final = re.compile(r"topic (\S+): (.*)")
 
@@ -47,24 +48,32 @@ class AtRisk(NamedTuple):
 async def at_risk_of_policies(
     admin: Admin, changes: Changes, *, namespace: str, topic: str, yes: bool
 ) -> AtRisk:
-    """Return what is at risk. Raises ConnectionFailed if no broker is reachable."""
+    """Return what is at risk. Raises ConnectionFailed if no broker is reachable.
+
+    Without `yes`, it raises InvalidArgument if the brokers refuse to plan the change.
+    """
     limit_s = _limit_s(yes)
     try:
         async with timeout_after(limit_s):
             plan = await plan_document(transport_of(admin), _document(changes, namespace, topic))
     except TimeoutError:
         return AtRisk(Count(None, problem=f"the check took more than {limit_s:.0f} s"), ())
-    except (InvalidArgument, Unauthorized):
-        return AtRisk(Count(0), ())  # the change itself reports these errors
+    except InvalidArgument:
+        return AtRisk(Count(0), ())  # the change itself reports an invalid name
     except MagnetarError as error:
         if is_unreachable(error):
             raise
         return AtRisk(Count(None, problem=f"the check failed: {error}"), ())
+    # A mistake in one value leaves the others planned, and the change itself reports it.
+    if problems := [one.text for one in plan.mistakes if one.path[-2:-1] != ("policies",)]:
+        if not yes:
+            raise InvalidArgument(f"{problems[0]} (--yes skips the check for discarded messages)")
+        return AtRisk(Count(None, problem=f"the check failed: {problems[0]}"), ())
     return await at_risk(admin, [remark.text for remark in plan.discards], yes=yes)
 
 
 def _limit_s(yes: bool) -> float:
-    return TERMINAL_LIMIT_S if will_pause(yes) else SCRIPT_LIMIT_S
+    return CONFIRMED_LIMIT_S if yes else LIMIT_S
 
 
 def _text(value: int | bool | str | None) -> str | None:

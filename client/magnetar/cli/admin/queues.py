@@ -11,12 +11,15 @@ from magnetar.admin.exchange_values import QueueDefaults, QueueList, QueuePolicy
 from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageInfo, PageRequest
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration
 from magnetar.cli.admin.discards import (
-    NoPause,
-    announce_and_wait,
     confirm_discard,
+    confirm_losses,
 )
 from magnetar.cli.admin.paging import Offset, Search, Sort, note_on
-from magnetar.cli.admin.queue_discards import losses_of_policy
+from magnetar.cli.admin.queue_discards import (
+    losses_of_policy,
+    losses_of_queue,
+    losses_without_policy,
+)
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.tables import parse_table
@@ -161,6 +164,7 @@ def create(
         bool, typer.Option("--auto-delete", help="Delete it after its last consumer has left.")
     ] = False,
     argument: Arguments = None,
+    yes: Yes = False,
     namespace: NamespaceOption = "public/default",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -172,6 +176,8 @@ def create(
     """
     arguments = parse_table(argument)
     with administration(url) as admin:
+        if losses := losses_of_queue(admin, queue, arguments, namespace):
+            confirm_losses(yes, "queue can discard messages that its topic has", queue, losses)
         admin.queues.create(
             queue, auto_delete=auto_delete, arguments=arguments, namespace=namespace
         )
@@ -272,7 +278,7 @@ def set_policy(
         int, typer.Option(help="The matching policy with the highest applies.")
     ] = 0,
     operator: Operator = False,
-    yes: NoPause = False,
+    yes: Yes = False,
     namespace: NamespaceOption = "public/default",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -285,7 +291,7 @@ def set_policy(
     policy = QueuePolicy(name, pattern, parse_table(rules), apply_to, priority, operator)
     with administration(url) as admin:
         if losses := losses_of_policy(admin, policy, namespace):
-            announce_and_wait(f"this policy of {namespace} discards messages", losses, yes=yes)
+            confirm_losses(yes, f"policy of {namespace} can discard messages", name, losses)
         admin.queues.set_policy(policy, namespace=namespace)
     report_change(output, f"set policy {name}", namespace=namespace, policy=name)
 
@@ -295,12 +301,17 @@ def set_policy(
 def delete_policy(
     name: PolicyName,
     operator: Operator = False,
+    yes: Yes = False,
     namespace: NamespaceOption = "public/default",
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Delete a policy."""
+    """Delete a policy. Its queues then follow the next policy that matches them."""
     with administration(url) as admin:
+        if losses := losses_without_policy(admin, name, namespace, is_operator=operator):
+            confirm_losses(
+                yes, "lets other policies apply, which can discard messages", name, losses
+            )
         admin.queues.delete_policy(name, is_operator=operator, namespace=namespace)
     report_change(output, f"deleted policy {name}", namespace=namespace, policy=name)
 

@@ -114,6 +114,7 @@ def move(
     topic: Topic,
     id: Id,
     to: Annotated[str, typer.Argument(metavar="TIME", help=f"New delivery time: {WHEN}.")],
+    yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -122,7 +123,10 @@ def move(
     \b
     magnetar admin schedule move orders scheduled:9:0:-1:0 2h
     """
+    now_ms = due_ms("0s")
     wanted, at_ms = scheduled_id(id), due_ms(to)
+    if at_ms < now_ms:
+        confirm(yes, f"delivers {id} at once, because {to} is in the past", id)
     with administration(url) as admin:
         _print_outcome(admin.schedule.move(topic, wanted, at_ms), "moved", output)
 

@@ -44,7 +44,7 @@ class Seek:
         """Count the effect. With `no_discard`, raise an error unless it discards nothing."""
         try:
             found = self.admin.subscriptions.preview_discard(
-                self.topic, self.subscription, seek_to=self.place, member=self.member
+                self.topic, self.subscription, seek_to=self.place, member=self.member or None
             )
             effect = SeekEffect(Count(found.skipped_messages), found.repeated_messages)
         except MagnetarError as error:
@@ -56,7 +56,9 @@ class Seek:
         return effect
 
     def _most_discarded(self) -> int:
-        stats = self.admin.subscriptions.stats(self.topic, self.subscription, member=self.member)
+        stats = self.admin.subscriptions.stats(
+            self.topic, self.subscription, member=self.member or None
+        )
         return 0 if self.place is InitialPosition.Earliest else backlog_of(stats)
 
     def _refuse_to_discard(self, effect: SeekEffect) -> None:
@@ -82,13 +84,13 @@ class Seek:
         subscriptions, topic, name = self.admin.subscriptions, self.topic, self.subscription
         before = None
         with suppress(MagnetarError):
-            before = subscriptions.stats(topic, name, member=self.member).backlog_messages
-        subscriptions.seek(topic, name, self.place, member=self.member)
+            before = subscriptions.stats(topic, name, member=self.member or None).backlog_messages
+        subscriptions.seek(topic, name, self.place, member=self.member or None)
         sentences = [f"this {effect}"]
         if before is None:
             return sentences
         with suppress(MagnetarError):
-            stats = subscriptions.stats(topic, name, member=self.member)
+            stats = subscriptions.stats(topic, name, member=self.member or None)
             after = stats.backlog_messages
             sentences.append(_backlog_change(before, after, effect, bool(stats.consumers)))
             stored = self.admin.topics.stats(topic).messages

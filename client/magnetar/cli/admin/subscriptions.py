@@ -67,7 +67,7 @@ def _named(topic: str, subscription: str, member: str) -> str:
 
 
 def _backlog(admin: Admin, topic: str, subscription: str, member: str) -> int:
-    return backlog_of(admin.subscriptions.stats(topic, subscription, member=member))
+    return backlog_of(admin.subscriptions.stats(topic, subscription, member=member or None))
 
 
 def _confirm_skipping(
@@ -83,13 +83,13 @@ def _confirm_skipping(
 ) -> None:
     def exactly() -> int:
         return admin.subscriptions.preview_discard(
-            topic, subscription, skip=skip, older_than_ms=older_than_ms, member=member
+            topic, subscription, skip=skip, older_than_ms=older_than_ms, member=member or None
         ).skipped_messages
 
     def at_most() -> int:
         if skip is None:
             return _backlog(admin, topic, subscription, member)
-        stats = admin.subscriptions.stats(topic, subscription, member=member)
+        stats = admin.subscriptions.stats(topic, subscription, member=member or None)
         limit = skip * max(admin.topics.get(topic).partitions, 1)
         return sum(min(one.backlog_messages, limit) for one in stats.members or (stats,))
 
@@ -200,7 +200,7 @@ def stats(
     They include its backlog, its consumers, and the reasons why delivery is blocked.
     """
     with administration(url) as admin:
-        found = admin.subscriptions.stats(topic, subscription, member=member)
+        found = admin.subscriptions.stats(topic, subscription, member=member or None)
     dump(output, found) if output.structured else report_subscription(found)
 
 
@@ -245,7 +245,7 @@ def delete(
             yes, f"deletes {_named(topic, subscription, member)}", subscription, backlog
         )
         discarded = count(backlog)
-        admin.subscriptions.delete(topic, subscription, force, member=member)
+        admin.subscriptions.delete(topic, subscription, force, member=member or None)
     report_deletion(
         output,
         f"deleted {_named(topic, subscription, member)}",
@@ -279,7 +279,7 @@ def skip(
     with administration(url) as admin:
         _confirm_skipping(admin, yes, what, topic, subscription, member=member, skip=messages)
         _print_skipped(
-            admin.subscriptions.skip(topic, subscription, messages, member=member), output
+            admin.subscriptions.skip(topic, subscription, messages, member=member or None), output
         )
 
 
@@ -298,10 +298,10 @@ def clear_backlog(
     with administration(url) as admin:
         _confirm_skipping(admin, yes, what, topic, subscription, member=member)
         _print_skipped(
-            admin.subscriptions.clear_backlog(topic, subscription, member=member), output
+            admin.subscriptions.clear_backlog(topic, subscription, member=member or None), output
         )
         with suppress(MagnetarError):  # the backlog is cleared, even if this call fails
-            stats = admin.subscriptions.stats(topic, subscription, member=member)
+            stats = admin.subscriptions.stats(topic, subscription, member=member or None)
             if stats.scheduled_messages:
                 note(
                     f"{counted(stats.scheduled_messages, 'delayed message')} will still arrive;"
@@ -335,7 +335,8 @@ def expire(
             admin, yes, what, topic, subscription, member=member, older_than_ms=oldest_ms
         )
         _print_skipped(
-            admin.subscriptions.expire(topic, subscription, oldest_ms, member=member), output
+            admin.subscriptions.expire(topic, subscription, oldest_ms, member=member or None),
+            output,
         )
 
 
@@ -408,7 +409,7 @@ def peek(
     magnetar admin subscriptions peek orders billing -n 5
     """
     with administration(url) as admin:
-        found = admin.subscriptions.peek(topic, subscription, count, member=member)
+        found = admin.subscriptions.peek(topic, subscription, count, member=member or None)
     if output.structured:
         dump(output, found)
     else:

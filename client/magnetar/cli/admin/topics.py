@@ -97,26 +97,17 @@ def create(
 
 @app.command()
 @with_json_switch
-def grow(
-    topic: Topic,
-    partitions: Annotated[int, typer.Argument(min=1, help="New total number of partitions.")],
-    output: OutputFormat = Format.TABLE,
-    url: ServiceUrl = DEFAULT_URL,
-) -> None:
-    """Add partitions to a partitioned topic. Use `resize` instead to keep keys in order.
-
-    \b
-    magnetar admin topics grow orders 8
-    """
-    with administration(url) as admin:
-        _show(admin.topics.grow(topic, partitions), output)
-
-
-@app.command()
-@with_json_switch
 def resize(
     topic: Topic,
     partitions: Annotated[int, typer.Argument(help="New number of partitions, from 1 to 10,000.")],
+    unordered: Annotated[
+        bool,
+        typer.Option(
+            "--unordered",
+            help="Only add partitions, as Kafka and Pulsar do. Keys can get out of order, unless"
+            " the topic was resized before.",
+        ),
+    ] = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -126,7 +117,8 @@ def resize(
     magnetar admin topics resize orders 2
     """
     with administration(url) as admin:
-        _show(admin.topics.resize(topic, partitions), output)
+        change = admin.topics.grow if unordered else admin.topics.resize
+        _show(change(topic, partitions), output)
 
 
 @app.command("list")
@@ -388,7 +380,7 @@ def forget_producers(
     idle_ms = age_ms(idle)
     confirm(yes, f"ends the deduplication of the idle producer names of {topic}", topic)
     with administration(url) as admin:
-        forgotten = admin.topics.forget_producers(topic, idle_ms, prefix=prefix)
+        forgotten = admin.topics.forget_producers(topic, idle_ms, prefix=prefix or None)
     if output.structured:
         dump(output, {"producer_names": forgotten})
     else:

@@ -14,13 +14,10 @@ from magnetar.cli.admin.arguments import (
     Headers,
     NamespaceOption,
     RoutingKey,
+    Yes,
     administration,
 )
-from magnetar.cli.admin.discards import (
-    NoPause,
-    announce_and_wait,
-    will_pause,
-)
+from magnetar.cli.admin.discards import confirm_losses
 from magnetar.cli.admin.queue_discards import losses_of_import
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
@@ -83,7 +80,7 @@ def import_file(
         ),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only check and report.")] = False,
-    yes: NoPause = False,
+    yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -100,9 +97,9 @@ def import_file(
             raise InvalidArgument(f"invalid --vhost {quoted(pair)}; give NAME=TENANT/NAMESPACE")
         vhosts[name] = namespace
     with administration(url) as admin:
-        is_paused = not dry_run and will_pause(yes)  # otherwise the report names the losses
-        if is_paused and (losses := losses_of_import(admin, document, vhosts)):
-            announce_and_wait("this import discards messages", losses, yes=yes)
+        # With --yes or --dry-run, the report names the losses.
+        if not (yes or dry_run) and (losses := losses_of_import(admin, document, vhosts)):
+            confirm_losses(yes, "import can discard messages", "import", losses)
         report = admin.exchanges.import_definitions(document, vhosts=vhosts, dry_run=dry_run)
     if output.structured:
         dump(output, report)

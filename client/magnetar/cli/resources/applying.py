@@ -64,6 +64,8 @@ def _step(admin: Admin, change: Change, document: Document) -> Step:
     text = change.text
     if change.call == "subscriptions.create":
         arguments["start"] = InitialPosition.Earliest
+    elif arguments.get("subscription_prefix") == "":
+        del arguments["subscription_prefix"]
     elif change.call == "acls.create":
         arguments["acls"] = [Acl(**entry) for entry in arguments["acls"]]
     elif change.call == "permissions.set_patterns":

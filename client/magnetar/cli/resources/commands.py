@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from magnetar.cli.admin.discards import INTERRUPTED_STATUS, Count, NoPause, announce, will_pause
+from magnetar.cli.admin.arguments import can_ask
+from magnetar.cli.admin.discards import Count, confirm_losses
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import counted, dump, line, note
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from magnetar.cli.resources.yaml_file import LineRemark, ResourceFile
 
 SHOWN_DISCARDS: Final = 20
+INTERRUPTED_STATUS: Final = 130
 
 
 def export(
@@ -78,13 +80,15 @@ def apply(
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Check the file and show the changes, but make none.")
     ] = False,
-    allow_discard: Annotated[
+    yes: Annotated[
         bool,
         typer.Option(
-            "--allow-discard", help="Allow changes that can discard messages, such as a new TTL."
+            "--yes",
+            "-y",
+            "--allow-discard",
+            help="Do not ask before changes that can discard messages, such as a new TTL.",
         ),
     ] = False,
-    yes: NoPause = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
@@ -109,16 +113,12 @@ def apply(
     """
     import asyncio
 
-    run = _Run(
-        name=str(file),
-        file=_read(file),
-        dry_run=dry_run,
-        allow_discard=allow_discard,
-        yes=yes,
-        output=output,
-    )
+    run = _Run(name=str(file), file=_read(file), dry_run=dry_run, yes=yes, output=output)
     try:
         asyncio.run(run.execute(url))
+        if run.result == "refused" and not dry_run and can_ask():
+            run.ask()
+            asyncio.run(run.execute(url))  # the cluster may have changed during the question
     except KeyboardInterrupt:
         run.report("interrupted")
         raise typer.Exit(INTERRUPTED_STATUS) from None
@@ -128,13 +128,6 @@ def apply(
     run.report(run.result)
     if run.result not in ("planned", "applied"):
         raise typer.Exit(1)
-
-
-async def _pause(seconds: float) -> None:
-    """Wait in the event loop, where Ctrl-C cancels the task."""
-    import asyncio
-
-    await asyncio.sleep(seconds)
 
 
 def _read(file: Path) -> ResourceFile:
@@ -154,18 +147,18 @@ class _Run:
     name: str
     file: ResourceFile
     dry_run: bool
-    allow_discard: bool
     yes: bool
     output: Format
     steps: list[Step] = field(default_factory=list)
     discards: list[LineRemark] = field(default_factory=list)
+    confirmed: set[LineRemark] = field(default_factory=set)
     at_risk: Count = field(default_factory=lambda: Count(0))
 
     @property
     def result(self) -> str:
         if self.file.mistakes:
             return "invalid"
-        if self.discards and not self.allow_discard:
+        if not (self.yes or self.confirmed.issuperset(self.discards)):
             return "refused"
         if self.dry_run:
             return "planned"
@@ -192,12 +185,15 @@ class _Run:
 
         found = await at_risk(admin, [one.text for one in self.discards], yes=self.yes)
         self.at_risk = found.total
-        if self.result == "incomplete" and will_pause(self.yes) and not found.is_empty:
-            changes = [step.text for step in self.steps if step.change.call == "policies.set"]
-            for text in changes[:SHOWN_DISCARDS]:
-                note(f"about to {text}")
-            headline = f"this file can discard {found.total}"
-            await _pause(announce(headline, found.details, yes=self.yes))
+
+    def ask(self) -> None:
+        """Ask the user to accept the plan's discards. Raises InvalidArgument."""
+        changes = [step.text for step in self.steps if step.change.call == "policies.set"]
+        for text in changes[:SHOWN_DISCARDS]:
+            note(f"about to {text}")
+        losses = [one.text for one in self.discards]
+        confirm_losses(self.yes, f"file can discard {self.at_risk}", "apply", losses)
+        self.confirmed = {*self.discards}
 
     def _print_step(self, step: Step) -> None:
         if not self.output.structured:
@@ -235,7 +231,7 @@ class _Run:
         if result == "invalid":
             return f"{counted(len(self.file.mistakes), 'mistake')}; nothing was changed"
         if result == "refused":
-            return "nothing was changed; add --allow-discard if these messages may be discarded"
+            return "nothing was changed; add --yes if these messages may be discarded"
         if result in ("incomplete", "interrupted"):
             done = sum(step.state == "done" for step in self.steps)
             return f"stopped after {done} of {changes}; apply the file again to continue"

@@ -24,6 +24,10 @@ def retention(minutes, size):
 
 WITH_REPLICATOR = "is_allow_auto_update_schema_with_replicator"
 REFUSED = [
+    ("DELETE", f"{SPACE}/acls?operation=read&principal=", None, 400, "principal"),
+    ("DELETE", f"{TOPIC}/producerNames?idleMs=1&prefix=", None, 400, "prefix"),
+    ("POST", "backups/cancel?backupId=", None, 400, "backupId"),
+    ("POST", "backups/restore", {"topic": "plain", "newTopic": ""}, 400, "newTopic"),
     ("POST", f"{SPACE}/retention", {"retentionSizeInMB": 1000}, 400, "retentionTimeInMinutes"),
     ("POST", f"{SPACE}/retention", {}, 400, "retentionTimeInMinutes"),
     ("POST", f"{SPACE}/retention", {"retention_minutes": 10}, 400, "retention_minutes is unknown"),
