@@ -122,9 +122,10 @@ def test_clearing_counts_the_delayed_messages_that_it_drops(orders):
     with orders.create_producer("orders") as producer:
         producer.send(b"later", deliver_after=3600)
     admin = orders.admin.subscriptions
+    orders.admin.policies.set({"clear_backlog_drops_delayed": False}, topic="orders")
     assert admin.preview_discard("orders", "billing") == DiscardPreview(8)
 
-    orders.admin.policies.set({"clear_backlog_drops_delayed": True}, topic="orders")
+    orders.admin.policies.set({"clear_backlog_drops_delayed": None}, topic="orders")
 
     assert admin.preview_discard("orders", "billing") == DiscardPreview(9)
     assert admin.clear_backlog("orders", "billing") == 9
