@@ -4,6 +4,10 @@ The wrapper raises errors that the RocksDB library hides. For example, the libra
 iteration at an unreadable block. Errors are classified by their remedy. The library is used only in
 raw mode, because its other mode unpickles the stored data.
 
+The library also cannot tell a damaged log from a torn last write, and silently drops all that
+follows. The wrapper therefore notes the number of the last durable change in a file of its own, and
+refuses a database that ends before it.
+
 On macOS the library syncs without `F_FULLFSYNC`. The wrapper therefore flushes the drive's cache
 itself wherever a caller relies on durability.
 """
@@ -12,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -23,6 +28,7 @@ from rocksdict import (
     BlockBasedIndexType,
     BlockBasedOptions,
     Cache,
+    DBRecoveryMode,
     Options,
     Rdict,
     RdictIter,
@@ -37,6 +43,8 @@ from magnetar.runtime.file_sync import flush_drive_cache
 
 MAX_OPEN_FILES: Final = 256
 MAX_INFORMATION_LOG_BYTES: Final = 4 << 20
+CONFIRMED: Final = "CONFIRMED"
+"""The file with the sequence number (u64) of a durable change. If it is empty, that number is 0."""
 
 _PREFETCH_THREADS: Final = 4
 _MEMORY_PROPERTIES: Final = (
@@ -92,8 +100,8 @@ class RocksFolder:
     ) -> None:
         """Open or create the database.
 
-        Raises DiskFailure if another process is using the database. `on_damage` is called whenever
-        data turns out to be unreadable.
+        Raises DiskFailure if another process is using the database, and CorruptRecord if it has
+        lost durable changes. `on_damage` is called whenever data turns out to be unreadable.
         """
         self._folder = folder
         self._on_damage = on_damage
@@ -103,7 +111,39 @@ class RocksFolder:
         self._prefetching: ThreadPoolExecutor | None = None
         self._db: Rdict | None = None
         self._cursors: WeakSet[_Cursor] = WeakSet()
+        self._refuse_if_damaged()
         self._open()
+
+    def _refuse_if_damaged(self) -> None:
+        """Read the files without changing them, because opening deletes a damaged log."""
+        confirmed, options = None, Options(raw_mode=True)
+        options.set_max_open_files(MAX_OPEN_FILES)
+        try:
+            if (self._folder / CONFIRMED).exists():
+                confirmed = int.from_bytes((self._folder / CONFIRMED).read_bytes())
+            elif (self._folder / "CURRENT").exists():  # of release 0.6 or earlier
+                options.set_wal_recovery_mode(DBRecoveryMode.tolerate_corrupted_tail_records())
+            else:
+                return
+        except OSError as error:
+            raise self._translate("cannot be opened", error) from error
+        with contextlib.closing(self._read_only(options)) as reader:
+            found = reader.latest_sequence_number()
+        if confirmed is not None and found < confirmed:
+            self._on_damage()
+            raise CorruptRecord(
+                f"{self._folder} is damaged: its files end at change {found:,}, but"
+                f" {confirmed:,} were confirmed"
+            )
+
+    def _confirm(self, sequence_number: int) -> None:
+        """Note a durable change. The note needs no sync, because an older one is also true."""
+        with contextlib.suppress(OSError):
+            descriptor = os.open(self._folder / CONFIRMED, os.O_WRONLY | os.O_CREAT, 0o600)
+            try:
+                os.write(descriptor, sequence_number.to_bytes(8))
+            finally:
+                os.close(descriptor)
 
     def _open(self) -> None:
         # Set for its column family too: the library would otherwise use the options of its
@@ -190,6 +230,9 @@ class RocksFolder:
     def _second_reader(self) -> Rdict:
         options = Options(raw_mode=True)
         options.set_max_open_files(-1)  # open files stay readable when a compaction deletes them
+        return self._read_only(options)
+
+    def _read_only(self, options: Options) -> Rdict:
         read_only = AccessType.read_only(False)
         for _ in range(_VERIFY_ATTEMPTS):
             try:
@@ -233,13 +276,16 @@ class RocksFolder:
             flush_drive_cache(self._folder)
         except OSError as error:
             raise self._translate("cannot be synced", error) from error
+        self._confirm(self._opened().latest_sequence_number())
 
     def flush(self, *, wait: bool = True) -> None:
         """Make all earlier unsynced writes durable."""
         try:
+            written = self._opened().latest_sequence_number()
             self._opened().flush(wait)
             if wait:
                 flush_drive_cache(self._folder)
+                self._confirm(written)
         except Exception as error:
             raise self._translate("cannot be flushed", error) from error
 

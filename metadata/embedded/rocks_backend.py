@@ -23,7 +23,7 @@ from rocksdict import WriteBatch
 from magnetar.errors import CorruptRecord, NotSupported
 from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.embedded.store import Batch, StoredState
-from metadata.rocks import RocksFolder
+from metadata.rocks import CONFIRMED, RocksFolder
 from metadata.tree import Node
 
 FORMAT: Final = 1
@@ -41,7 +41,14 @@ class RocksBackend:
     """
 
     def __init__(self, directory: Path) -> None:
-        self._files = RocksFolder(directory, write_buffer_bytes=16 << 20)
+        try:
+            self._files = RocksFolder(directory, write_buffer_bytes=16 << 20)
+        except CorruptRecord as error:
+            raise CorruptRecord(
+                f"{error}; its files were left unchanged. Restore a backup, or keep a copy of the"
+                f" folder and make {directory / CONFIRMED} an empty file, which gives up all"
+                " changes after the damage"
+            ) from error
         # One thread keeps batches in order, and the loop is free while the disk syncs.
         self._thread = ThreadPoolExecutor(1, "metadata-disk")
 

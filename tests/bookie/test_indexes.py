@@ -140,6 +140,24 @@ def test_a_damaged_rocks_index_is_set_aside(tmp_path: Path) -> None:
     again.close()
 
 
+def test_an_index_that_has_lost_a_flush_is_set_aside(tmp_path: Path) -> None:
+    """RocksDB takes a shortened manifest for a torn write, and opens in an earlier state."""
+    index = RocksIndex(tmp_path / "live")
+    for offset in (1, 2):
+        (manifest,) = (tmp_path / "live").glob("MANIFEST*")
+        size_before = manifest.stat().st_size
+        index.write(IndexBatch(position=LogPosition(FileId(2), offset)))
+        index.flush()
+    index.close()
+    os.truncate(manifest, size_before + 3)
+
+    again = RocksIndex(tmp_path / "live")
+
+    assert again.position() is None
+    assert (tmp_path / "live.damaged").is_dir()
+    again.close()
+
+
 def test_a_memory_crash_keeps_a_prefix_of_the_unflushed_batches() -> None:
     index = MemoryIndex()
     for offset in range(4):
