@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import random
 import secrets
+import socket
 import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import (
@@ -122,7 +123,7 @@ async def _running_bookie(
                 listen=settings.listen,
                 advertised=settings.advertised,
                 admin_listen=settings.admin_listen,
-                rack=settings.rack,
+                rack=settings.rack or socket.gethostname(),
                 accept_loss=settings.accept_loss,
                 only_copy=settings.only_copy,
                 runs_repair=not settings.only_copy,

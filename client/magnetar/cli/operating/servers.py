@@ -331,7 +331,11 @@ def bookie(
     http_port: Annotated[int, _http_port("BOOKIE")] = 8000,
     id: NodeId = "",
     rack: Annotated[
-        str, typer.Option(help="Location as RACK or /REGION/RACK, to spread copies across racks.")
+        str,
+        typer.Option(
+            help="Location as RACK or /REGION/RACK, to spread copies across racks. Default: the host's"
+            " name."
+        ),
     ] = "",
     advertised: Advertised = "",
     session_timeout_s: SessionTimeout = 6.0,
