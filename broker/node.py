@@ -20,6 +20,7 @@ from broker.access.context import ForCurrentPrincipal, OnBehalf
 from broker.access.control import AccessControl
 from broker.access.opening import access_control, exposure_warning
 from broker.api.requests import SYSTEM, Principal
+from broker.cluster.catalog.peer_topics import PeerTopics
 from broker.peers.directory import PeerDirectory
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
@@ -257,6 +258,7 @@ class BrokerNode:
             self._random,
             TlsSettings() if self._tls is None else self._tls.settings,
         )
+        dialer = SdkDialer(self._peer_links)
         context = BrokerContext(
             settings=self.settings,
             store=self._store,
@@ -279,12 +281,23 @@ class BrokerNode:
             send_step=partial(send_step, self._peers),
             send_cut=partial(send_cut, self._peers),
             open_link=partial(GrpcStream, self._peers),
-            dialer=SdkDialer(self._peer_links),
+            dialer=dialer,
             object_store=self._object_store,
             backup_store=self._backup_store,
             on_replaced=self._on_replaced,
         )
         self.broker = Broker(context)
+        sharing = Sharing(
+            self._store,
+            self.broker.parts.metadata_cache,
+            self.broker.peers,
+            self._peer_links.bulk_transport,
+            self._clock,
+            self.broker.parts.site.level,
+            self.broker.parts.events,
+        )
+        dialer.join = sharing.join
+        self.broker.catalog.peer_topics = PeerTopics(self._peer_links, dialer, self._clock)
         await self.broker.tenant_limits.refresh()
         self.broker.spawn(self.broker.tenant_limits.run(), "tenant limits")
         administration, resume_deletion = administration_of(
@@ -303,18 +316,7 @@ class BrokerNode:
         # port. Until then, requests fail with a retryable error.
         for handler in self._handlers:
             await handler.serve(handler_context)
-        await self.broker.start(
-            Sharing(
-                self._store,
-                self.broker.parts.metadata_cache,
-                self.broker.peers,
-                self._peer_links.bulk_transport,
-                self._clock,
-                self.broker.parts.site.level,
-                self.broker.parts.events,
-            ),
-            resume_deletion,
-        )
+        await self.broker.start(sharing, resume_deletion)
         await self._require_no_restore()  # one that began before this broker registered
         self.broker.start_monitoring()
         self._record_events(self.broker)

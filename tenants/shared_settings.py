@@ -30,7 +30,7 @@ from metadata.events import Kind
 from metadata.levels import ACLS
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
-from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant
+from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant, encode_namespace
 from tenants.administration import retry_on_conflict
 from tenants.policies import SETTINGS, Level, checked_from_store
 
@@ -50,6 +50,11 @@ _ENDED: Final = "ended_grants"
 
 A peer cluster may still have such a grant and send it back. The field stores when each grant last
 changed, so that the peer's copy is ignored unless it is newer.
+"""
+_PARTNERS: Final = "shared_with"
+"""The field of a tenant record that lists the clusters with which it is shared.
+
+A tenant that release 0.6 or an earlier one has shared lacks it, and counts as shared with all.
 """
 _TENANT_FIELDS: Final = ("admin_roles", "allowed_clusters", "properties")
 _LOCAL: Final = frozenset(POLICY + setting.name for setting in SETTINGS if setting.local)
@@ -99,6 +104,7 @@ class SharedSettings:
         create: bool = False,
         changes: Mapping[str, object] | None = None,
         sender: str = "",
+        partner: str = "",
     ) -> list[Stamped]:
         """Merge a peer cluster's settings (`theirs`) into the local settings, and return the
         result.
@@ -107,8 +113,8 @@ class SharedSettings:
         write. They count as made now, even if a value stays the same.
 
         `sender` is the peer's name. If it is given, the merge ignores changes that the peer made
-        after it was removed from the policy `replication_clusters`. Raises NotFound,
-        InvalidArgument or InvalidFrame.
+        after it was removed from the policy `replication_clusters`. `partner` is the peer with
+        which a tenant is shared from now on. Raises NotFound, InvalidArgument or InvalidFrame.
         """
         path, empty = _place(name)
         is_topic = "://" in name
@@ -133,6 +139,8 @@ class SharedSettings:
             if version is None and is_topic and not offered:
                 return []
             later = _take_later(settings, offered, has_stamps=STAMPS in record)
+            if partner and "/" not in name and not is_shared_with(record, partner):
+                record[_PARTNERS] = sorted([*record.get(_PARTNERS, ()), partner])
             after = _checked(name, record, settings.values())
             await self._write(path, version, before=before, after=after)
             if version is not None and after != before:
@@ -249,6 +257,16 @@ class SharedSettings:
             await create_settled(self._store, path, after)
         elif after != before:
             await put_settled(self._store, path, after, version)
+
+
+def is_shared_with(fields: Mapping[str, Any], peer: str) -> bool:
+    """Return whether the tenant with these fields was offered to a peer, or accepted from it."""
+    return STAMPS in fields and peer in fields.get(_PARTNERS, (peer,))
+
+
+def has_own_settings(record: NamespaceRecord) -> bool:
+    """Return whether a namespace has settings that a merge would share or replace."""
+    return bool(_values(json.loads(encode_namespace(record))).keys() - _LOCAL)
 
 
 def _active_cluster(record: Mapping[str, Any]) -> tuple[str, bool]:

@@ -190,8 +190,12 @@ class OfferReader:
         own_name = self._directory.own_name
         record = await self._cache.get(path_of(name))
         with suppress(NotSupported):  # a changed setting needs a new stamp
-            return Offer.of(name, await self._cached_settings.merge(own_name, name), peer, record)
-        return Offer.of(name, await self._settings.merge(own_name, name), peer, record=None)
+            return Offer.of(
+                name, await self._cached_settings.merge(own_name, name, partner=peer), peer, record
+            )
+        return Offer.of(
+            name, await self._settings.merge(own_name, name, partner=peer), peer, record=None
+        )
 
 
 def size_bytes_of(setting: Stamped) -> int:

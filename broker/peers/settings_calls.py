@@ -27,7 +27,14 @@ from broker.peers.offers import (
 )
 from magnetar.admin.transport import Transport, invoke
 from magnetar.concurrency.together import for_each
-from magnetar.errors import InvalidArgument, MagnetarError, NotFound, NotSupported, Unauthorized
+from magnetar.errors import (
+    InvalidArgument,
+    MagnetarError,
+    NotFound,
+    NotSupported,
+    ResourceExists,
+    Unauthorized,
+)
 from magnetar.runtime.clock import Clock
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -208,7 +215,7 @@ class SettingsCalls:
                     self._transport(self.peer), "ShareSettings", request, pb.ShareSettingsReply
                 )
                 await self._merge(batch, name, read(reply.settings))
-            except (InvalidArgument, Unauthorized) as error:
+            except (InvalidArgument, ResourceExists, Unauthorized) as error:
                 result.refused[name] = error
 
         await parents_first(send, batch)

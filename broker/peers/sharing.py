@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Protocol
+from typing import Final, Protocol
 
 from broker.peers import rounds
 from broker.peers.directory import PeerDirectory
@@ -26,19 +26,32 @@ from broker.peers.offers import (
 )
 from broker.peers.settings_calls import SettingsCalls, parents_first, read, written
 from magnetar.admin.transport import Transport
-from magnetar.errors import CorruptRecord, InvalidArgument, MagnetarError, NotFound, Unauthorized
+from magnetar.concurrency.shared_calls import SharedCalls
+from magnetar.errors import (
+    CorruptRecord,
+    InvalidArgument,
+    MagnetarError,
+    NotFound,
+    ResourceExists,
+    Unauthorized,
+)
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.topic import check_name
+from magnetar.runtime.recent import Recent
+from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_error
 from metadata.cached import CachedStore
-from metadata.deletion_marks import STAMPS, DeletionMarks
+from metadata.deletion_marks import DeletionMarks
 from metadata.event_recorder import EventRecorder
 from metadata.store import MetadataStore, SessionState
-from metadata.tenants import TenantRepository
 from serverlib.in_turns import in_turns
 from tenants.clusters import peer_of
-from tenants.shared_settings import CLUSTERS, SharedSettings, Stamped
+from tenants.joining import is_joined, refuse_unrelated
+from tenants.shared_settings import CLUSTERS, SharedSettings, Stamped, path_of
+
+JOINED_S: Final = 60.0
+"""For how long the topics of a namespace rely on one exchange of its settings."""
+MAX_JOINED: Final = 10_000
 
 
 class CallerRights(Protocol):
@@ -77,6 +90,8 @@ class Sharing:
         self._clock = clock
         self._reader = OfferReader(cache, directory, self._cached_settings, self.settings)
         self._calls: dict[str, SettingsCalls] = {}
+        self._joining = SharedCalls[str, None]()
+        self._joined = Recent(clock, JOINED_S, MAX_JOINED)
 
     async def run(self, is_responsible: Callable[[], bool]) -> None:
         """Exchange settings while `is_responsible` returns True, until cancelled.
@@ -120,6 +135,20 @@ class Sharing:
         if refused:
             raise next(iter(refused.values()))
 
+    async def join(self, peer: str, topic: TopicName) -> None:
+        """Make sure that a peer has the topic's tenant and namespace, and takes them for ours.
+
+        Raises ResourceExists if it has unrelated ones, which must not get the topic's messages.
+        """
+
+        async def share() -> None:
+            with suppress(InvalidArgument, NotFound, Unauthorized):  # the rounds report these
+                await self.share(peer, topic.tenant, topic.namespace, topics=False)
+            self._joined.add(key)
+
+        if (key := f"{peer} {topic.tenant}/{topic.namespace}") not in self._joined:
+            await self._joining.join(key, share)
+
     def ignores_acls(self, peer: str, namespace: str) -> bool:
         """Return whether the last exchange showed that a peer ignores the namespace's ACLs."""
         return namespace in self._calls_to(peer).without_acls
@@ -162,7 +191,7 @@ class Sharing:
             try:
                 await rights.check(name)
                 merged = await self._accept(peer, name, theirs)
-            except (InvalidArgument, Unauthorized) as error:
+            except (InvalidArgument, ResourceExists, Unauthorized) as error:
                 refused.add(name)
                 reply.items.add(name=name, refusal=to_error(error))
             else:
@@ -203,49 +232,40 @@ class Sharing:
         peer_of(self._directory.record, sender)
 
     async def _accept(self, peer: str, name: str, theirs: list[Stamped]) -> list[Stamped]:
-        if "/" not in name:
-            await self._refuse_unrelated_tenant(name, peer)
-        if is_for_single_topics(name, theirs, self._directory.own_name):
+        own_name = self._directory.own_name
+        if is_for_single_topics(name, theirs, own_name):
             return await self._merge_for_single_topics(name, theirs)
-        return await self._merge(name, theirs, create=True, sender=peer if "/" in name else "")
+        path_of(name)  # validates the name
+        if "://" not in name and not (
+            self._is_cache_current() and await is_joined(self._cache, name, peer)
+        ):
+            await refuse_unrelated(self._store, name, theirs, peer=peer, own_name=own_name)
+        if "/" in name:
+            return await self._merge(name, theirs, create=True, sender=peer)
+        return await self._merge(name, theirs, create=True, partner=peer)
 
     def _is_cache_current(self) -> bool:
         return self._store.state is SessionState.CONNECTED and not self._store.silence_s()
 
     async def _merge(
-        self, name: str, theirs: Sequence[Stamped], *, create: bool = False, sender: str = ""
+        self,
+        name: str,
+        theirs: Sequence[Stamped],
+        *,
+        create: bool = False,
+        sender: str = "",
+        partner: str = "",
     ) -> list[Stamped]:
         """Merge in the cache, which refuses to write, and in the store if that fails."""
         own_name = self._directory.own_name
         if self._is_cache_current():
             with suppress(MagnetarError):
                 return await self._cached_settings.merge(
-                    own_name, name, theirs, create=create, sender=sender
+                    own_name, name, theirs, create=create, sender=sender, partner=partner
                 )
-        return await self.settings.merge(own_name, name, theirs, create=create, sender=sender)
-
-    async def _refuse_unrelated_tenant(self, tenant: str, peer: str) -> None:
-        """Raise InvalidArgument if a peer's tenant might be unrelated to the local tenant of that
-        name.
-
-        Merging unrelated tenants would give the peer's tenant administrators access to the local
-        tenant's namespaces. The first merge therefore requires that the local tenant allows the
-        peer cluster.
-        """
-        check_name(tenant, "tenant")
-        with suppress(NotFound):
-            record, _ = await TenantRepository(self._cache).get(tenant)
-            if STAMPS in record.unknown_fields and self._is_cache_current():
-                return
-        with suppress(NotFound):
-            record, _ = await TenantRepository(self._store).get(tenant)
-            allowed = record.allowed_clusters
-            if allowed and peer not in allowed and STAMPS not in record.unknown_fields:
-                raise InvalidArgument(
-                    f"conflicting tenants: cluster {self._directory.own_name} already has a tenant"
-                    f" {tenant} of its own; if both clusters mean the same tenant, add {peer} to"
-                    f" the tenant's allowed clusters in cluster {self._directory.own_name}"
-                )
+        return await self.settings.merge(
+            own_name, name, theirs, create=create, sender=sender, partner=partner
+        )
 
     async def _merge_for_single_topics(self, name: str, theirs: list[Stamped]) -> list[Stamped]:
         """Merge a peer cluster's settings for a namespace in which only some topics are replicated.

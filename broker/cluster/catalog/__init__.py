@@ -1,6 +1,7 @@
 """Creates, lists, watches and deletes topics.
 
 - `topic_catalog`: creates and lists topics, and adds partitions.
+- `peer_topics`: gives a new replicated topic the same shape in all clusters.
 - `topic_counts`: checks the limits on the number of topics.
 - `internal_topic_rules`: keeps internal topics out of lists, and refuses changes to them.
 - `topic_lifecycle`: terminates, truncates and deletes a topic on the broker that owns it.

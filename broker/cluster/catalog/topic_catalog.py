@@ -20,7 +20,9 @@ from typing import Final
 from broker.api.internal_topics import may_be_internal, stores_state
 from broker.api.requests import CatalogTopic
 from broker.api.topic_pattern import TopicPattern
+from broker.cluster.catalog.peer_topics import PeerTopics, usual_partitions
 from broker.cluster.catalog.topic_counts import TopicCounts
+from broker.topic.replication.link import TopicShape
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     AlreadyExists,
@@ -130,6 +132,7 @@ class TopicCatalog:
         self._resolver = resolver
         self._clock = clock
         self._counts = TopicCounts(clock)
+        self.peer_topics: PeerTopics | None = None
         self.restoring = ""
         """The name of the topic that is being restored. Clients wait, and do not create it."""
 
@@ -156,8 +159,9 @@ class TopicCatalog:
                 " automatically"
             )
         with contextlib.suppress(AlreadyExists):
-            partitions = 0 if policies.global_order else policies.auto_create_partitions
-            return await self._create(name, partitions, {})
+            if (peers := self._peers_of(name, policies)) is None:
+                return await self._create(name, usual_partitions(policies), {})
+            return await self._create(name, await peers.partitions_for(name, policies), {})
         return await self._existing(name)
 
     async def would_create(self, name: TopicName) -> bool:
@@ -202,11 +206,21 @@ class TopicCatalog:
             )
         if partitions:
             check_partitions(partitions)
-            check_partitions_keep_order(name, await self._resolver.resolve(name), partitions)
+        policies = await self._resolver.resolve(name)
+        if partitions:
+            check_partitions_keep_order(name, policies, partitions)
+        is_known = False
+        if (peers := self._peers_of(name, policies)) is not None and not await self.find(name):
+            is_known = await peers.check(name, policies, partitions)
         try:
             await self._create(name, partitions, properties or {})
         except AlreadyExists:
             raise ResourceExists(await self._describe_existing(name)) from None
+        if peers is not None and not is_known:
+            await peers.announce(TopicShape(name.full, partitions, properties or {}), policies)
+
+    def _peers_of(self, name: TopicName, policies: TopicPolicies) -> PeerTopics | None:
+        return self.peer_topics if policies.clusters and not stores_state(name) else None
 
     async def obtain_namespace(self, tenant: str, name: str) -> None:
         """Create a namespace that brokers use themselves, and its tenant, if they are missing."""

@@ -326,6 +326,8 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
             f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}"
         )
         command = lifting(lag.waiting, topic) or magnetar("admin clusters list")
+        if "conflicting " in lag.waiting:
+            remedy = lag.waiting.rpartition("; ")[2]
         if is_full:
             remedy = "wait while the lag shrinks; if it grows, publish less or get a faster link"
             if topic:

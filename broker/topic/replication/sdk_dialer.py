@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -18,6 +19,7 @@ from magnetar.errors import (
 from magnetar.links.connection import REPLICATE
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
+from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_exception
@@ -35,8 +37,12 @@ class SdkDialer:
 
     def __init__(self, links: PeerLinks) -> None:
         self._links = links
+        self.join: Callable[[str, TopicName], Awaitable[None]] | None = None
+        """Raises ResourceExists if the peer's tenant or namespace of a topic is unrelated."""
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
+        if self.join is not None:
+            await self.join(peer, TopicName.parse(shape.name))
         topics = self._links.admin(peer).topics
         active = shape.layout.partitions if shape.layout else shape.partitions
         try:
@@ -55,7 +61,7 @@ class SdkDialer:
             found = await topics.get(shape.name)
         if bool(found.partitions) != bool(shape.partitions):
             raise InvalidArgument(
-                f"cannot replicate topic {shape.name}: it is partitioned in only one of the two"
+                f"conflicting topics: {shape.name} is partitioned in only one of the two"
                 f" clusters ({shape.partitions or 'no'} partitions here,"
                 f" {found.partitions or 'none'} in cluster {peer}); delete the topic in one cluster"
             )
