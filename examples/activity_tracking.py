@@ -10,7 +10,7 @@ import asyncio
 import json
 from collections import defaultdict
 
-from magnetar import Client, Consumer, ConsumerType, InitialPosition
+from magnetar import Client, Consumer, ConsumerType
 from magnetar.errors import OperationTimeout
 
 TOPIC = "clicks"
@@ -37,7 +37,6 @@ async def main() -> None:
                 TOPIC,
                 "funnel",
                 consumer_type=ConsumerType.KeyShared,
-                initial_position=InitialPosition.Earliest,
             )
             for _ in range(3)
         ]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-from magnetar import Client, Consumer, InitialPosition
+from magnetar import Client, Consumer
 
 TOPIC = "shop-orders"
 SERVICES = ("billing", "warehouse", "newsletter")
@@ -32,12 +32,7 @@ async def serve(service: str, consumer: Consumer) -> str:
 
 async def main() -> None:
     async with Client() as client:
-        consumers = {
-            service: await client.subscribe(
-                TOPIC, service, initial_position=InitialPosition.Earliest
-            )
-            for service in SERVICES
-        }
+        consumers = {service: await client.subscribe(TOPIC, service) for service in SERVICES}
         shop = await client.create_producer(TOPIC)
         for order in ORDERS:
             await shop.send(json.dumps(order).encode())

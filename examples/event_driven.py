@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
-from magnetar import Client, InitialPosition, Message, Producer
+from magnetar import Client, Message, Producer
 
 ORDERS = ("lamp", "table", "chair")
 
@@ -37,11 +37,8 @@ class Shop:
 async def main() -> None:
     async with Client() as client:
         shop = Shop(await client.create_producer("payments"))
-        start = InitialPosition.Earliest
-        client.on("new-orders", "paying", initial_position=start, redelivery_backoff=[0.1])(
-            shop.pay
-        )
-        client.on("payments", "sending", initial_position=start, concurrency=4)(shop.send)
+        client.on("new-orders", "paying", redelivery_backoff=[0.1])(shop.pay)
+        client.on("payments", "sending", concurrency=4)(shop.send)
         await client.start_listeners()
 
         orders = await client.create_producer("new-orders")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 
-from magnetar import Client, InitialPosition
+from magnetar import Client
 
 
 async def main() -> None:
@@ -16,9 +16,7 @@ async def main() -> None:
         message_id = await producer.send(b"Hello, Magnetar!", partition_key="world")
         print(f"durable as {message_id}")
 
-        consumer = await client.subscribe(
-            "hello", "hello", initial_position=InitialPosition.Earliest
-        )
+        consumer = await client.subscribe("hello", "hello")
         message = await consumer.receive(timeout_millis=10_000)
         print(f"received {message.data.decode()!r} for {message.partition_key}")
         await consumer.acknowledge(message)

@@ -11,7 +11,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from magnetar import Client, CompressionType, InitialPosition
+from magnetar import Client, CompressionType
 
 TOPIC = "logs"
 LEVELS = ("INFO", "INFO", "INFO", "WARN", "ERROR")
@@ -43,9 +43,7 @@ async def ship(client: Client, file: Path) -> int:
 
 async def main(file: Path) -> None:
     async with Client() as client:
-        alerts = await client.subscribe(
-            TOPIC, "alerts", tags="ERROR", initial_position=InitialPosition.Earliest
-        )
+        alerts = await client.subscribe(TOPIC, "alerts", tags="ERROR")
         print(f"{await ship(client, file)} lines shipped")
 
         errors = 0

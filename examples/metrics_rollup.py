@@ -10,7 +10,7 @@ import asyncio
 import json
 from collections import defaultdict
 
-from magnetar import Client, ConsumerType, InitialPosition
+from magnetar import Client, ConsumerType
 from magnetar.errors import ResourceExists
 
 RAW, ROLLED = "metrics", "metrics-1m"
@@ -43,7 +43,6 @@ async def main() -> None:
             RAW,
             "roll-up",
             consumer_type=ConsumerType.Failover,
-            initial_position=InitialPosition.Earliest,
         )
         await publish(client)
 

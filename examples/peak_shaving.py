@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from magnetar import Client, InitialPosition
+from magnetar import Client
 
 TOPIC = "checkouts"
 BURST, RATE = 2_000, 1_000
@@ -16,9 +16,7 @@ BURST, RATE = 2_000, 1_000
 
 async def main() -> None:
     async with Client() as client:
-        consumer = await client.subscribe(
-            TOPIC, "database", initial_position=InitialPosition.Earliest, receiver_queue_size=100
-        )
+        consumer = await client.subscribe(TOPIC, "database", receiver_queue_size=100)
         producer = await client.create_producer(TOPIC)
         began_s = time.monotonic()
         await (await producer.send_many([b"checkout %d" % number for number in range(BURST)]))

@@ -11,7 +11,7 @@ import asyncio
 import json
 from collections import Counter
 
-from magnetar import Client, Consumer, InitialPosition, Message
+from magnetar import Client, Consumer, Message
 
 LINES_TOPIC, COUNTS_TOPIC = "lines", "word-counts"
 WINDOW = 10
@@ -31,9 +31,7 @@ async def main() -> None:
         source = await client.create_producer(LINES_TOPIC, "writer")
         await (await source.send_many([line.encode() for line in LINES]))
 
-        consumer = await client.subscribe(
-            LINES_TOPIC, "count", initial_position=InitialPosition.Earliest
-        )
+        consumer = await client.subscribe(LINES_TOPIC, "count")
         results = await client.create_producer(COUNTS_TOPIC, "word-counter")
         total: Counter[str] = Counter()
         for number in range(len(LINES) // WINDOW):

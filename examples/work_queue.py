@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-from magnetar import Client, Consumer, ConsumerType, DeadLetterPolicy, InitialPosition
+from magnetar import Client, Consumer, ConsumerType, DeadLetterPolicy
 from magnetar.errors import OperationTimeout
 
 TOPIC = "image-jobs"
@@ -40,7 +40,6 @@ async def main() -> None:
                 "resize",
                 consumer_type=ConsumerType.Shared,
                 receiver_queue_size=4,
-                initial_position=InitialPosition.Earliest,
                 redelivery_backoff=[0.1, 0.3],
                 dead_letter_policy=DeadLetterPolicy(max_deliveries=DELIVERIES),
             )
@@ -53,9 +52,7 @@ async def main() -> None:
         await asyncio.gather(*(work(name, one, done) for name, one in consumers.items()))
         print(f"{done.total()} jobs done by {len(done)} workers")
 
-        dead = await client.subscribe(
-            f"{TOPIC}-resize-dead", "operator", initial_position=InitialPosition.Earliest
-        )
+        dead = await client.subscribe(f"{TOPIC}-resize-dead", "operator")
         letter = await dead.receive(timeout_millis=10_000)
         print(
             f"job {letter.data.decode()} was given up after"

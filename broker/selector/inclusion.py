@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from functools import cache
 
-from broker.selector.expression import And, Compare, Comparison, Expression, In, Literal, Or
+from broker.selector.expression import (
+    And,
+    Compare,
+    Comparison,
+    Expression,
+    In,
+    Literal,
+    Negative,
+    Or,
+)
 from broker.selector.message_filter import MessageFilter
 
 
@@ -39,14 +48,21 @@ def includes(wide: MessageFilter | None, narrow: MessageFilter | None) -> bool:
 
 def _is_beyond(given: Compare, then: Compare) -> bool:
     """Return whether both set a numeric bound on the same side, and `given` is the stricter."""
-    match given.right, then.right:
-        case Literal(int() | float() as strict), Literal(int() | float() as loose):
-            signs = {given.sign, then.sign}
-            return given.left == then.left and (
-                (signs <= {Comparison.ABOVE, Comparison.AT_LEAST} and strict > loose)
-                or (signs <= {Comparison.BELOW, Comparison.AT_MOST} and strict < loose)
-            )
-    return False
+    strict, loose, signs = _number(given.right), _number(then.right), {given.sign, then.sign}
+    if strict is None or loose is None or given.left != then.left:
+        return False
+    if signs <= {Comparison.ABOVE, Comparison.AT_LEAST}:
+        return strict > loose
+    return signs <= {Comparison.BELOW, Comparison.AT_MOST} and strict < loose
+
+
+def _number(expression: Expression) -> float | None:
+    match expression:
+        case Literal(int() | float() as value):
+            return value
+        case Negative(Literal(int() | float() as value)):
+            return -value
+    return None
 
 
 def _chooses_among(given: Expression, choice: In) -> bool:

@@ -25,7 +25,7 @@ class Subscriptions:
         self._transport = transport
 
     async def create(
-        self, topic: str, subscription: str, start: Where = InitialPosition.Latest
+        self, topic: str, subscription: str, start: Where = InitialPosition.Earliest
     ) -> None:
         """Create a durable subscription.
 
@@ -36,8 +36,7 @@ class Subscriptions:
             topic: The topic's name.
             subscription: The subscription's name.
             start: The first message to receive, as a `MessageId`, an `InitialPosition`, or a time
-                in milliseconds since the epoch. By default, the subscription receives only new
-                messages.
+                in milliseconds since the epoch. By default, it is the earliest stored message.
 
         Raises:
             TopicNotFound: The topic does not exist.

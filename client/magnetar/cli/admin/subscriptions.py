@@ -101,7 +101,9 @@ def _confirm_skipping(
 def create(
     topic: Topic,
     subscription: Subscription,
-    at: Annotated[str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")] = "latest",
+    at: Annotated[
+        str, typer.Option(metavar="WHERE", help=f"Start position: {WHERE}.")
+    ] = "earliest",
     if_not_exists: IfNotExists = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -111,7 +113,7 @@ def create(
     The topic must exist; `magnetar admin topics create` creates it.
 
     \b
-    magnetar admin subscriptions create orders billing --at earliest
+    magnetar admin subscriptions create orders billing
     magnetar admin subscriptions create orders billing --at 2h
     """
     start = where(at)

@@ -9,6 +9,7 @@ from tests.support.cluster import InProcessCluster
 
 TOPIC = "persistent://public/default/orders"
 MINUTE_MS = 60_000
+LATEST = InitialPosition.Latest
 
 
 @pytest.fixture
@@ -48,17 +49,9 @@ async def left_by_retention(node, sdk):
     return (await sdk.admin.topics.stats(TOPIC)).messages
 
 
-def warnings(caplog, package):
-    return [
-        record.getMessage()
-        for record in caplog.records
-        if record.name.startswith(package) and "unread" in record.getMessage()
-    ]
-
-
 async def test_they_stay_for_an_hour_at_any_owner_and_outside_the_quota(node, sdk, advance):
     await publish(sdk, 5)
-    await sdk.admin.subscriptions.create(TOPIC, "first")
+    await sdk.admin.subscriptions.create(TOPIC, "first", LATEST)
     quota = {"backlog_quota_bytes": 3_000, "backlog_quota_policy": "producer_reject"}
     await sdk.admin.policies.set(quota, topic=TOPIC)
     await sdk.admin.topics.unload(TOPIC)
@@ -75,17 +68,12 @@ async def test_they_stay_for_an_hour_at_any_owner_and_outside_the_quota(node, sd
 
 @pytest.mark.parametrize("partitions", [0, 2])
 @pytest.mark.parametrize("way", ["subscribe", "create_puller"])
-async def test_both_sides_say_how_to_get_them(sdk, caplog, partitions, way):
+async def test_a_seek_gets_them_back(sdk, partitions, way):
     await sdk.admin.topics.create(TOPIC, partitions=partitions)
     await publish(sdk, 3, TOPIC + "-partition-1" * bool(partitions))
 
-    for name in ("first", "first", "second"):
-        await (await getattr(sdk, way)(TOPIC, name)).close()
+    await (await getattr(sdk, way)(TOPIC, "first", initial_position=LATEST)).close()
 
-    for package in ("magnetar", "broker"):
-        (text,) = warnings(caplog, package)
-        assert "skips 3 unread" in text
-        assert f"magnetar admin subscriptions seek {TOPIC} first earliest" in text
     await sdk.admin.subscriptions.seek(TOPIC, "first", InitialPosition.Earliest)
     assert (await sdk.admin.subscriptions.stats(TOPIC, "first")).backlog_messages == 3
 
@@ -94,14 +82,14 @@ async def test_subscriptions_that_come_and_go_keep_nothing_for_ever(node, sdk, a
     left = []
     for _ in range(4):
         await publish(sdk, 1)
-        await sdk.admin.subscriptions.create(TOPIC, "passing")
+        await sdk.admin.subscriptions.create(TOPIC, "passing", LATEST)
         left.append(await left_by_retention(node, sdk))
         await sdk.admin.subscriptions.delete(TOPIC, "passing")
         advance(40)
     assert left == [1, 2, 2, 2]
 
 
-async def test_nothing_is_kept_if_nothing_stored_is_skipped(node, sdk, caplog):
+async def test_nothing_is_kept_if_nothing_stored_is_skipped(node, sdk):
     await publish(sdk, 2)
     await sdk.admin.topics.truncate(TOPIC)
     await publish(sdk, 2)
@@ -110,13 +98,12 @@ async def test_nothing_is_kept_if_nothing_stored_is_skipped(node, sdk, caplog):
     await sdk.admin.subscriptions.create(TOPIC, "first", InitialPosition.Earliest)
 
     assert not node.broker.registry.get(TOPIC).holds.of_kind(SKIPPED)
-    assert not warnings(caplog, "broker")
 
 
 @pytest.mark.parametrize("cause", ["retention", "full tenant"])
 async def test_the_hour_ends_early(node, sdk, advance, monkeypatch, caplog, cause):
     await publish(sdk, 2)
-    await sdk.admin.subscriptions.create(TOPIC, "first")
+    await sdk.admin.subscriptions.create(TOPIC, "first", LATEST)
     if cause == "retention":
         await sdk.admin.policies.set({"retention_minutes": 1}, topic=TOPIC)
         await sdk.admin.topics.unload(TOPIC)
@@ -131,7 +118,7 @@ async def test_the_hour_ends_early(node, sdk, advance, monkeypatch, caplog, caus
 async def test_an_older_broker_could_still_load_the_topic(node, sdk, monkeypatch):
     monkeypatch.setattr("broker.topic.topic_state.SKIPPED_MESSAGES", 99)
     await publish(sdk, 2)
-    await sdk.admin.subscriptions.create(TOPIC, "first")
+    await sdk.admin.subscriptions.create(TOPIC, "first", LATEST)
     assert await left_by_retention(node, sdk) == 2
     await sdk.admin.topics.unload(TOPIC)
     await sdk.admin.topics.stats(TOPIC)
@@ -139,28 +126,23 @@ async def test_an_older_broker_could_still_load_the_topic(node, sdk, monkeypatch
 
 
 @pytest.mark.parametrize("minutes", [10, 120])
-async def test_a_deleted_subscription_does_not_take_the_hour_or_the_warning(
-    node, sdk, advance, caplog, minutes
-):
+async def test_a_deleted_subscription_does_not_take_the_hour(node, sdk, advance, minutes):
     await publish(sdk, 5)
-    await sdk.admin.subscriptions.create(TOPIC, "passing")
+    await sdk.admin.subscriptions.create(TOPIC, "passing", LATEST)
     await sdk.admin.subscriptions.delete(TOPIC, "passing")
     advance(minutes)
 
-    await (await sdk.subscribe(TOPIC, "first")).close()
+    await (await sdk.subscribe(TOPIC, "first", initial_position=LATEST)).close()
 
     assert await left_by_retention(node, sdk) == 5
-    (text,) = warnings(caplog, "magnetar")
-    assert "skips 5 unread" in text
 
 
-async def test_a_daily_subscription_keeps_nothing_for_ever(node, sdk, advance, caplog):
+async def test_a_daily_subscription_keeps_nothing_for_ever(node, sdk, advance):
     left = []
     for _ in range(4):
         await publish(sdk, 1)
-        await sdk.admin.subscriptions.create(TOPIC, "passing")
+        await sdk.admin.subscriptions.create(TOPIC, "passing", LATEST)
         left.append(await left_by_retention(node, sdk))
         await sdk.admin.subscriptions.delete(TOPIC, "passing")
         advance(24 * 60)
     assert left == [1, 2, 2, 2]
-    assert caplog.text.count("1 message(s) that earlier subscriptions have skipped") == 2
