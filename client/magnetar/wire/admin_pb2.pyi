@@ -4986,6 +4986,8 @@ class ReplicationStats(_message.Message):
     DROPPED_MESSAGES_FIELD_NUMBER: _builtins.int
     VALUES_STATUS_FIELD_NUMBER: _builtins.int
     MISSING_VALUES_FIELD_NUMBER: _builtins.int
+    CONFIRMED_OFFSET_FIELD_NUMBER: _builtins.int
+    END_OFFSET_FIELD_NUMBER: _builtins.int
     cluster: _builtins.str
     connected: _builtins.bool
     backlog_messages: _builtins.int
@@ -5001,6 +5003,10 @@ class ReplicationStats(_message.Message):
     """For a compacted topic: "COMPARING", "COMPARED", "FAILED" or "UNSUPPORTED"."""
     missing_values: _builtins.int
     """Values that the peer lacked in the last comparison, and cannot get."""
+    confirmed_offset: _builtins.int
+    """The peer has confirmed the log below this offset."""
+    end_offset: _builtins.int
+    """The offset after the last message of the log."""
     @_builtins.property
     def subscriptions(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubscriptionLag]: ...
     @_builtins.property
@@ -5020,10 +5026,12 @@ class ReplicationStats(_message.Message):
         dropped_messages: _builtins.int = ...,
         values_status: _builtins.str = ...,
         missing_values: _builtins.int = ...,
+        confirmed_offset: _builtins.int = ...,
+        end_offset: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["outgoing", b"outgoing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "backlog_seconds", b"backlog_seconds", "cluster", b"cluster", "connected", b"connected", "dropped_messages", b"dropped_messages", "missing_values", b"missing_values", "outgoing", b"outgoing", "pending_acknowledgements", b"pending_acknowledgements", "subscriptions", b"subscriptions", "values_status", b"values_status", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backlog_bytes", b"backlog_bytes", "backlog_messages", b"backlog_messages", "backlog_seconds", b"backlog_seconds", "cluster", b"cluster", "confirmed_offset", b"confirmed_offset", "connected", b"connected", "dropped_messages", b"dropped_messages", "end_offset", b"end_offset", "missing_values", b"missing_values", "outgoing", b"outgoing", "pending_acknowledgements", b"pending_acknowledgements", "subscriptions", b"subscriptions", "values_status", b"values_status", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
