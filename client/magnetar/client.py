@@ -58,7 +58,7 @@ from magnetar.many_topics.table_view import TableView
 from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer import TopicConsumer
-from magnetar.receiving.consumer_options import NEXT_IS_PAUSED, ConsumerOptions
+from magnetar.receiving.consumer_options import NEXT_IS_FOR_HANDLER, ConsumerOptions
 from magnetar.receiving.consuming import Consumer, OnActiveChanged
 from magnetar.receiving.intercepted_consumer import topic_consumer
 from magnetar.receiving.pull import PullConsumer, check_lease
@@ -445,8 +445,8 @@ class Client(Handling, Closable):
             NotSupported: A list of several topics contains a non-persistent one.
         """
         chain = select_interceptors(ConsumerInterceptor, self._interceptors, interceptors)
-        paused = NEXT_IS_PAUSED.get()
-        NEXT_IS_PAUSED.set(False)  # the consumer's tasks inherit the context
+        for_handler = NEXT_IS_FOR_HANDLER.get()
+        NEXT_IS_FOR_HANDLER.set(False)  # the consumer's tasks inherit the context
         return await self._subscribe(
             chosen_topics(topic, pattern),
             ConsumerOptions(
@@ -468,7 +468,8 @@ class Client(Handling, Closable):
                 interceptors=chain,
                 ack_grouping_time_ms=ack_grouping_time_ms,
                 replicated=replicate_subscription_state_enabled,
-                paused=paused,
+                paused=for_handler,
+                for_handler=for_handler,
                 read_compacted=read_compacted,
                 schema=schema,
             ),

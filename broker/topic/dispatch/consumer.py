@@ -42,8 +42,11 @@ class Consumer:
         "entry_formats",
         "exact",
         "follows_aborts",
+        "follows_peers",
         "hash_ranges",
+        "is_alone",
         "is_pulled",
+        "keeps_order",
         "lost_access",
         "name",
         "needs_conversion",
@@ -81,6 +84,10 @@ class Consumer:
         self.hash_ranges = request.hash_ranges.ranges if request.hash_ranges else ()
         self.allows_out_of_order = request.allows_out_of_order
         self.follows_aborts = request.follows_aborts
+        self.keeps_order = request.keeps_order
+        self.follows_peers = request.follows_peers
+        self.is_alone = False
+        """Whether it was last told that the subscription has no other consumer."""
         self.is_pulled = request.is_pulled
         self.backlog_bytes = backlog_bytes
         self._deliver: OnRuns = partial(_deliver_singly, deliver)

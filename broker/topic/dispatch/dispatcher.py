@@ -320,6 +320,14 @@ class Dispatcher(Generic[C]):
         self._outstanding.join(consumer)
         self._needs_pass_anyway = True
         self.is_paused = False
+        self._announce_peers()
+
+    def _announce_peers(self) -> None:
+        is_alone = len(self.consumers) == 1
+        for consumer in self.consumers[:2]:
+            if consumer.follows_peers and consumer.is_alone is not is_alone:
+                consumer.is_alone = is_alone
+                consumer.notify(ConsumerEvent.IS_ALONE if is_alone else ConsumerEvent.HAS_PEERS)
 
     def leave(self, consumer: C, *, lost: bool = False) -> None:
         """Remove a consumer, and redeliver its messages.
@@ -346,6 +354,7 @@ class Dispatcher(Generic[C]):
             self._forget(consumer)
         if not self.consumers:
             self.pause()
+        self._announce_peers()
         self.schedule()
 
     def remove_absent(self, consumer: C, *, lost: bool = True) -> None:

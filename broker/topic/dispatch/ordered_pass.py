@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.in_flight import Keys
@@ -49,6 +50,8 @@ class OrderedPass:
         sender = self._sender
         if self._outstanding.unsent:
             self._reroute_unsent()
+        if self._outstanding.mode.in_order and self._run_in_log_order():
+            return
         self._serve_waiting()
         while sender.budget > 0:
             pieces = sender.next_queue()
@@ -62,6 +65,33 @@ class OrderedPass:
                 self._serve_waiting()
         if self._order.sticky and self._order.ranges is None:
             self._bypass_idle_owners()
+
+    def _run_in_log_order(self) -> bool:
+        """Merge the keys' waiting messages with the others, for a consumer that gets them all.
+
+        Return False if a limit keeps back the next message, which redeliveries may then pass.
+        """
+        sender = self._sender
+        while sender.budget > 0:
+            pieces = sender.next_queue()
+            if sender.reading:
+                break
+            if (state := self._order.first(None)) is None:
+                if not (self._read() if pieces is None else sender.serve(pieces)):
+                    break
+                continue
+            ordinal, is_fresh, _ = state.waiting[0]
+            if pieces is not None and pieces[0].ordinal < ordinal:
+                self._outstanding.split_first(pieces, ordinal)
+                is_fresh = pieces[0].fresh
+                has_sent = sender.serve(pieces)
+            else:
+                consumer = sender.picker.first(sender.capacity.has_any)
+                end = inf if pieces is None else pieces[0].ordinal
+                has_sent = consumer is not None and self._serve_entry(None, consumer, end)
+            if not has_sent:
+                return not (is_fresh and sender.capacity.fresh() <= 0)
+        return True
 
     def _keep_chunks_together(self, sent: StoredEntry, keys: Keys | None) -> None:
         """A client discards the later chunks of a message if another one got the first."""
@@ -87,8 +117,8 @@ class OrderedPass:
         while self._sender.budget > 0 and self._serve_entry(owner, owner):
             pass
 
-    def _serve_entry(self, owner: Consumer | None, consumer: Consumer) -> bool:
-        """Send a group of waiting messages from one entry to the consumer.
+    def _serve_entry(self, owner: Consumer | None, consumer: Consumer, end: float = inf) -> bool:
+        """Send a group of waiting messages from one entry to the consumer, up to the ordinal `end`.
 
         All messages in the group have the same redelivery count and failure reason. Return whether
         any message was sent or dropped.
@@ -111,7 +141,7 @@ class OrderedPass:
         while state is not None and mask.bit_count() < capacity:
             ordinal, fresh, own_entry = state.waiting[0]
             bit = 1 << (ordinal - own_entry.first_ordinal)
-            if own_entry is not entry:
+            if own_entry is not entry or ordinal >= end:
                 break
             part = self._outstanding.waiting.part_of(entry, bit)
             assert part is not None, "a message queued in KeyOrder is missing from Waiting"

@@ -230,6 +230,14 @@ class Outstanding:
         else:
             pieces.popleft()
 
+    def split_first(self, pieces: deque[Piece], ordinal: int) -> None:
+        """Make a queue's first piece, which begins before this ordinal, also end before it."""
+        piece = pieces[0]
+        before = full_mask(min(ordinal - piece.entry.first_ordinal, piece.entry.count))
+        if piece.mask & ~before:
+            pieces[0] = piece._replace(mask=piece.mask & ~before)
+            pieces.appendleft(piece._replace(mask=piece.mask & before))
+
     def keep_unrouted(self, piece: Piece) -> None:
         self.unrouted.append(piece)
 

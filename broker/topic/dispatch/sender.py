@@ -96,7 +96,7 @@ class Sender:
         self.budget = 0
         """The bytes that this pass may still send. Cutting and skipping entries cost some, too."""
         self.reading = False
-        """Whether this pass waits for the next entry to be read from storage."""
+        """Whether this pass waits for the next message, which is being read or is delayed."""
         self.has_sent = False
         """Whether the last pass has sent a message."""
 
@@ -243,9 +243,12 @@ class Sender:
     def next_queue(self) -> deque[Piece] | None:
         """Return the queue whose first piece is to be sent next.
 
-        Return None if there is nothing to send, or if the next entry is still being read.
+        Return None if there is nothing to send, or if the next message is not available yet.
         """
         outstanding = self.outstanding
+        if outstanding.waiting.entries and self._waits_for_delayed():
+            self.reading = True
+            return None
         while isinstance(found := outstanding.next(is_queue=self.is_queue), WaitingEntry):
             if (body := self.cache.get(found.key)) is None:
                 self.reading = True
@@ -254,6 +257,18 @@ class Sender:
             if not outstanding.mode.prioritized:
                 return outstanding.redeliveries
         return found
+
+    def _waits_for_delayed(self) -> bool:
+        """Return whether the consumer must wait for what an earlier consumer has left behind.
+
+        These messages wait for their redelivery delay, or for the end of a transaction.
+        """
+        outstanding = self.outstanding
+        return (
+            outstanding.mode.in_order
+            and outstanding.waiting.messages[Wait.TIME] > 0
+            and self.picker.first(lambda consumer: consumer.keeps_order) is not None
+        )
 
     def may_be_chunk(self, entry: StoredEntry) -> bool:
         """Return whether the entry must be sent by `serve`, which keeps chunks together."""

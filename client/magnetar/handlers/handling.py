@@ -51,8 +51,10 @@ class Handling:
 
         `run` or `start_listeners` starts the handler. A message is acknowledged when the handler
         returns. If the handler raises, the message is negatively acknowledged with the exception's
-        text as the reason. By default a new subscription starts at the end of the topic, and a
-        warning is logged if that skips any messages.
+        text as the reason.
+
+        Later messages wait for a failed one as far as `consumer_type` promises an order: all of its
+        partition, or those of its key with `KeyShared`. `hold_failed_keys=False` lets them pass.
 
         Example::
 

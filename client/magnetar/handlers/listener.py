@@ -15,7 +15,7 @@ from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EndOfTopic, MagnetarError
 from magnetar.handlers.adaptive_prefetch import AdaptivePrefetch
-from magnetar.handlers.key_queues import KeyQueues
+from magnetar.handlers.key_queues import KeyQueues, PartitionQueues
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import key_of
@@ -65,6 +65,7 @@ class Listener:
         concurrency: The maximum number of messages that are handled at a time.
         keeps_order: Whether messages with the same key are handled one after the other.
         holds_keys: Whether later messages with a failed message's key wait for its redelivery.
+        holds_all: Whether the other later messages of its partition wait too.
         stop_timeout_s: How long running handlers may take to finish when the listener stops.
         max_deliveries: The limit of the listener's dead-letter policy, for the log, or 0.
         speed_clock: If given, the listener prefetches only what it will handle soon by this clock.
@@ -80,6 +81,7 @@ class Listener:
         concurrency: int,
         keeps_order: bool,
         holds_keys: bool,
+        holds_all: bool,
         stop_timeout_s: float,
         max_deliveries: int = 0,
         speed_clock: Clock | None = None,
@@ -95,7 +97,8 @@ class Listener:
         self._holds_keys = holds_keys
         self._stop_timeout_s = stop_timeout_s
         ordered_by_key = keeps_order and concurrency > 1
-        self._queues = KeyQueues(_key_of if ordered_by_key else _no_key)
+        queues = PartitionQueues if holds_all and ordered_by_key else KeyQueues
+        self._queues = queues(_key_of if ordered_by_key else _no_key)
         self._max_waiting = concurrency * WAITING_A_HANDLER if ordered_by_key else 0
         self._expiry_clock = expiry_clock
         self._context = Context()
@@ -263,6 +266,7 @@ class Listener:
                 self._capacity_freed.clear()
                 await self._capacity_freed.wait()
                 continue
+            failed = self.failed
             try:
                 messages = await consumer.receive_many(capacity)
             except EndOfTopic:
@@ -276,6 +280,10 @@ class Listener:
                     raise
                 # A damaged entry, or one failed topic of several. It is raised only once.
                 _log.error("%s: skipped a message or topic: %s", self.name, error)
+                continue
+            if self.failed != failed and self._holds_keys and messages[0].entry.suspects:
+                # A suspect leaves the consumer's queue a round trip before it arrives here.
+                consumer.give_back(messages)
                 continue
             for message in messages:
                 self._queues.add(message)

@@ -12,7 +12,7 @@ from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Handler, Listener
 from magnetar.many_topics.topic_choice import Topics
-from magnetar.receiving.consumer_options import NEXT_IS_PAUSED
+from magnetar.receiving.consumer_options import NEXT_IS_FOR_HANDLER, SHARED_TYPES
 from magnetar.receiving.consuming import Consumer
 from magnetar.runtime.clock import Clock
 
@@ -64,16 +64,16 @@ class Listeners:
         except TypeError as error:
             raise InvalidArgument(f"invalid option: subscribe {error}") from None
         hold = options.get("hold_failed_keys")
-        holds_keys = consumer_type is ConsumerType.KeyShared if hold is None else bool(hold)
+        holds_keys = consumer_type is not ConsumerType.Shared if hold is None else bool(hold)
 
         async def subscribe() -> Consumer:
-            token = NEXT_IS_PAUSED.set(True)
+            token = NEXT_IS_FOR_HANDLER.set(True)
             try:
                 return await self._subscribe(
                     topics, subscription, consumer_type=consumer_type, **options
                 )
             finally:
-                NEXT_IS_PAUSED.reset(token)
+                NEXT_IS_FOR_HANDLER.reset(token)
 
         is_unordered = consumer_type is ConsumerType.Shared and not holds_keys
         adapts_prefetch = is_unordered and options.get("receiver_queue_size") is None
@@ -85,6 +85,7 @@ class Listeners:
             concurrency=concurrency,
             keeps_order=consumer_type is not ConsumerType.Shared,
             holds_keys=holds_keys,
+            holds_all=holds_keys and consumer_type not in SHARED_TYPES,
             stop_timeout_s=stop_timeout_s,
             max_deliveries=getattr(options.get("dead_letter_policy"), "max_deliveries", 0),
             speed_clock=self._clock if adapts_prefetch else None,

@@ -22,7 +22,7 @@ class PrefetchLimiter:
     """Limits the total number of messages that several single-topic consumers prefetch."""
 
     def __init__(self, max_messages: int, links: Mapping[str, TopicConsumer]) -> None:
-        self._max_messages = max_messages
+        self._max_messages = self._queue_size = max_messages
         self._links = links
         self._likely: dict[TopicConsumer, None] = {}
         """The single-topic consumers that recently had messages, the least recent first."""
@@ -46,7 +46,8 @@ class PrefetchLimiter:
         self._likely.pop(link, None)
         self._likely[link] = None
         capacity = self._capacity
-        if capacity < 0:
+        # A listener lowers the limit for the sake of other consumers, so a lone one keeps more.
+        if capacity + (self._queue_size - self._max_messages) * link.is_alone < 0:
             link.give_back_prefetched()
         if capacity <= 0:
             self._hold_back_all()

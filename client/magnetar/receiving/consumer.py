@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
@@ -41,6 +42,7 @@ from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import KeyedQueue
 from magnetar.receiving.negative_acknowledgements import UNPROCESSED, Terms
+from magnetar.receiving.ordered_queue import OrderedQueue
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.receiving.receive_queue import Position, ReceiveQueue
 from magnetar.receiving.returns import Returns
@@ -51,6 +53,7 @@ from magnetar.receiving.transactional_acknowledgements import (
     acknowledge_in,
     group_of,
 )
+from magnetar.receiving.unconfirmed_returns import Place
 from magnetar.redelivery_backoff import Delay, delay_ms_of
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
@@ -71,7 +74,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         self, connections: Connections, topic: TopicName, options: ConsumerOptions
     ) -> None:
         kind = KeyedQueue if options.holds_keys else ReceiveQueue
-        queue = kind(
+        queue = (OrderedQueue if options.holds_all else kind)(
             topic.full, topic.partition, fixed_window=options.window, schema=options.schema
         )
         super().__init__(connections, topic, queue)
@@ -79,7 +82,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         queue.paused = options.paused
         self._options = options
         self._backoff = options.backoff
-        self._returns = Returns(self.topic, queue, self._return)
+        self._returns = Returns(self.topic, queue, self._return, is_ordered=options.is_ordered)
         self._acknowledger = Acknowledger(queue, self._awaited)
         self._grouper = AcknowledgementGrouper(
             connections.clock, options.ack_grouping_time_ms, self._wake
@@ -200,7 +203,7 @@ class TopicConsumer(ConsumerLink, Consumer):
             self._wake()
 
     def _give_back_above(self, messages: int) -> None:
-        if self._queue.count > messages:
+        if self._queue.count > messages and not self.is_alone:
             self._give_back_queued()
 
     def _make_offer(self) -> None:
@@ -334,24 +337,43 @@ class TopicConsumer(ConsumerLink, Consumer):
             return
         count = message.redelivery_count if isinstance(message, Message) else 0
         delay_ms = self._backoff.delay_ms(count) if delay is None else delay_ms_of(delay)
+        if isinstance(self._queue, OrderedQueue) and isinstance(message, Message):
+            self._returns.add(*_place(message), Terms(0, short_reason(reason)))
+            self._returns.hold_all_after(place := _first_place(message))
+            loop = asyncio.get_running_loop()
+            timer = loop.call_later(delay_ms / 1000, self._end_delay, self._queue, place)
+            self._queue.begin_delay(place, timer)
+            return
         self._returns.add(*_place(message), Terms(delay_ms, short_reason(reason)))
-        if self._stream is not None and isinstance(message, Message):
+        if isinstance(message, Message):
             self._returns.hold_key_of(message)
+        elif self._options.holds_keys:  # an id does not tell the key
+            self._returns.hold_all_after(_first_place(message))
+
+    def _end_delay(self, queue: OrderedQueue, place: Place) -> None:
+        queue.end_delay(place)
+        self._wake_receivers()
+        self._wake()
 
     def give_back(self, messages: Iterable[Message]) -> None:
         if self._end is not None:
             raise self._end
         for message in messages:
             check_topic(message, self.topic)
-            if not self._is_foreign(message):
-                self._returns.add(*_place(message), UNPROCESSED)
+            if self._is_foreign(message):
+                continue
+            self._offer.withdraw()
+            self._returns.add(*_place(message), UNPROCESSED)
+            if self._options.is_shared and self._options.holds_keys:
+                self._returns.hold_key_of(message)
+            elif self._options.is_ordered:
+                self._returns.hold_all_after(_first_place(message))
 
     def redeliver_unacknowledged_messages(self) -> None:
         if self._end is not None:
             raise self._end
         self._give_back_queued()
-        for position, bits in self._queue.unacknowledged().items():
-            self._returns.add(position, bits, Terms())
+        self._returns.add_unacknowledged()
 
     @cached_property
     def _transactions(self) -> _Transactions:
@@ -548,6 +570,8 @@ class TopicConsumer(ConsumerLink, Consumer):
 
     def _ended(self, error: MagnetarError) -> None:
         self._returns.forget()
+        if isinstance(self._queue, OrderedQueue):
+            self._queue.cancel_delays()
         self._grouper.stop()
         if self._timeouts is not None:
             self._timeouts.stop()
@@ -713,3 +737,8 @@ def _place(message: Message | MessageId) -> tuple[Position, int | None]:
     return (found.ledger_id, found.entry_id), (
         None if found.batch_index < 0 else 1 << found.batch_index
     )
+
+
+def _first_place(message: Message | MessageId) -> Place:
+    position, bit = _place(message)
+    return *position, (bit or 1).bit_length() - 1

@@ -88,6 +88,11 @@ class ConsumerLink(KeptLink):
         self._at_end_of_topic = False
         self._acknowledgements_may_wait = False
         """Whether the broker currently allows acknowledgements to be delayed for grouping."""
+        self.is_alone = False
+        """Whether the broker has said that the subscription has no other consumer.
+
+        :meta private:
+        """
         self._held_up = ""
         """The broker's explanation of why it cannot read the next messages, or an empty string."""
         self.must_exist = False
@@ -324,7 +329,8 @@ class ConsumerLink(KeptLink):
     @property
     def _no_more(self) -> bool:
         """Whether no more messages can arrive now, because of an error or the end of the topic."""
-        return bool(self._damage) or self._end is not None or (self._at_end_of_topic)
+        is_at_end = self._at_end_of_topic and not self._queue.postponed
+        return bool(self._damage) or self._end is not None or is_at_end
 
     def _end_of_topic_error(self) -> EndOfTopic:
         return EndOfTopic(f"{self.topic} was terminated, and all its messages were received")
@@ -488,7 +494,7 @@ class ConsumerLink(KeptLink):
         self._offer.withdraw()
         self._stream.close()
         self._stream = None
-        self._at_end_of_topic = False
+        self._at_end_of_topic = self.is_alone = False
         self._on_disconnected()
         self._detached.set()
         if not self._closed_by_broker:
@@ -599,10 +605,13 @@ class ConsumerLink(KeptLink):
         if reply.HasField("withdrawn_through"):
             last = reply.withdrawn_through
             self._queue.withdraw_through((last.ledger_id, last.entry_id), last.batch_index)
+            self._wake_receivers()  # the end of the topic may have waited for these
         if reply.HasField("last_message_id"):
             self._resolve(reply.last_message_id.request_id, reply, None)
         if reply.HasField("active_changed"):
             self._active_changed(reply.active_changed.active)
+        if reply.HasField("peers_changed"):
+            self.is_alone = reply.peers_changed.is_alone
         if reply.acknowledge_at_once:
             self._acknowledgements_may_wait = False
             self._wake()

@@ -23,8 +23,9 @@ from magnetar.wire import broker_pb2 as pb
 SHARED_QUEUE_SIZE = 1000
 """The default number of messages to prefetch in a subscription that several consumers share."""
 MAX_ACK_GROUPING_MS = 3_600_000
-NEXT_IS_PAUSED: ContextVar[bool] = ContextVar("magnetar next consumer is paused", default=False)
-"""Makes the next call of `Client.subscribe` create a paused consumer."""
+NEXT_IS_FOR_HANDLER: ContextVar[bool] = ContextVar("magnetar next is for handler", default=False)
+"""Makes the next call of `Client.subscribe` create the consumer of a handler, which is paused."""
+SHARED_TYPES = (ConsumerType.Shared, ConsumerType.KeyShared)
 
 _TYPES = {
     ConsumerType.Exclusive: pb.EXCLUSIVE,
@@ -77,6 +78,7 @@ class ConsumerOptions:
     """Whether the subscription is a consumer group of RocketMQ."""
     paused: bool = False
     """Whether the consumer starts paused."""
+    for_handler: bool = False
     schema: Schema | None = None
     read_compacted: bool = False
 
@@ -125,9 +127,19 @@ class ConsumerOptions:
         return self.hold_failed_keys
 
     @property
+    def holds_all(self) -> bool:
+        """Whether a failed message blocks all later messages of its partition."""
+        return self.for_handler and not self.is_shared and self.hold_failed_keys is not False
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether the subscription promises any order."""
+        return self.consumer_type is not ConsumerType.Shared or self.holds_keys
+
+    @property
     def is_shared(self) -> bool:
         """Whether each message goes to only one of several consumers."""
-        return self.consumer_type in (ConsumerType.Shared, ConsumerType.KeyShared)
+        return self.consumer_type in SHARED_TYPES
 
     @property
     def window(self) -> int | None:
@@ -158,6 +170,8 @@ class ConsumerOptions:
             reconnecting=self.reconnecting,
             subscribed_ms=self.subscribed_ms,
             is_group_member=self.is_group_member,
+            keeps_order=self.holds_all,
+            follows_peers=self.for_handler and not self.is_ordered,
         )
         if (policy := self.dead_letter_policy) is not None:
             opening.max_deliveries = policy.max_deliveries

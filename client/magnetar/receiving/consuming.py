@@ -180,7 +180,7 @@ class Consumer(Closable, Generic[Value]):
 
     @abstractmethod
     def _give_back_above(self, messages: int) -> None:
-        """Return the prefetched messages to the broker if there are more than this."""
+        """Return the prefetched messages if there are more than this, and others can take them."""
 
     @abstractmethod
     def _make_offer(self) -> None:
@@ -268,8 +268,8 @@ class Consumer(Closable, Generic[Value]):
         have already received do not, so they can overtake the failed message.
 
         Args:
-            message: The message or its id. Prefer the message: an id has neither the redelivery
-                count that the backoff needs nor the key that `hold_failed_keys` needs.
+            message: The message or its id. Prefer the message: an id lacks the redelivery count
+                that the backoff needs, and its key, so all prefetched messages may have to return.
             delay: The delay, in seconds or as a timedelta, up to 49 days. By default it comes from
                 the `redelivery_backoff` or `negative_ack_redelivery_delay_ms` given to
                 `Client.subscribe`.
@@ -284,7 +284,8 @@ class Consumer(Closable, Generic[Value]):
     def give_back(self, messages: Iterable[Message]) -> None:
         """Return unprocessed messages to the broker for redelivery, in their original order.
 
-        Unlike `negative_acknowledge`, this does not count as a failure.
+        Unlike `negative_acknowledge`, this does not count as a failure. Unless the subscription is
+        shared, the prefetched messages that must not overtake them go back too.
 
         Args:
             messages: Messages that this consumer has received.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
@@ -58,12 +58,11 @@ class KeyedQueue(ReceiveQueue):
             self._of_key[key] = kept
         return self._withdraw_each(later)
 
-    def withdraw_keys(self, keys: Iterable[str]) -> dict[Position, int]:
-        """Remove and return all queued messages that have one of these keys."""
+    def withdraw_key(self, key: str) -> dict[Position, int]:
+        """Remove and return all queued messages that have this key."""
         wanted: dict[ReceivedEntry, int] = {}
-        for key in keys:
-            for entry, index in self._of_key.pop(key, ()):
-                wanted[entry] = wanted.get(entry, 0) | 1 << index
+        for entry, index in self._of_key.pop(key, ()):
+            wanted[entry] = wanted.get(entry, 0) | 1 << index
         return self._withdraw_each(wanted)
 
     def _withdraw_each(self, wanted: dict[ReceivedEntry, int]) -> dict[Position, int]:

@@ -154,6 +154,10 @@ class ReceiveQueue:
         """Whether prefetching is suspended because a multi-topic consumer has reached its total
         limit.
         """
+        self.is_refusing = False
+        """Whether deliveries go back to the broker. With more permits, that might never end."""
+        self.postponed: list[ReceivedEntry] = []
+        """The entries that wait for a redelivery delay; see `OrderedQueue`."""
         self._granted = 0
         """The permits that were granted to the broker on this connection and are not used yet."""
         self.epoch = 0
@@ -237,7 +241,7 @@ class ReceiveQueue:
 
     def _append(self, entry: ReceivedEntry) -> None:
         self._entries.append(entry)
-        self.count += len(entry.indexes)
+        self.count += len(entry.indexes) - entry.next_index
         self.queued_bytes += entry.view.header.uncompressed_bytes
         if self.queued_bytes > _BUSY_BYTES:
             keep_freed_memory()
@@ -419,7 +423,7 @@ class ReceiveQueue:
 
         Returns 0 until a quarter of the prefetch window is free, so that permits are sent in bulk.
         """
-        if self.paused or self.held_back:
+        if self.paused or self.held_back or self.is_refusing or self.postponed:
             return 0
         due = self._window - self._granted - self.count
         if due * 4 < self._window:
@@ -430,7 +434,9 @@ class ReceiveQueue:
     @property
     def permits_due(self) -> bool:
         due = self._window - self._granted - self.count
-        return due * 4 >= self._window > 0 and not (self.paused or self.held_back)
+        return due * 4 >= self._window > 0 and not (
+            self.paused or self.held_back or self.is_refusing or self.postponed
+        )
 
     @property
     def full_at(self) -> int:
@@ -523,9 +529,12 @@ class ReceiveQueue:
         """Prepare for the broker to deliver all unacknowledged messages again, after an abort."""
         self._drop_prefetched()
         self.abort_epoch = epoch
+        self._restart_window(FIRST_WINDOW)
+
+    def _restart_window(self, messages: int) -> None:
         if self._fixed_window is None:
-            self._max_window = FIRST_WINDOW
-            self._window = min(self._window, FIRST_WINDOW)
+            self._max_window = messages
+            self._window = min(self._window, messages)
 
     def abort_epoch_of(self, position: Position, index: int) -> int:
         """Return the abort epoch in which the application got this message, or 0 if it has none."""

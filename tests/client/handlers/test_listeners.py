@@ -381,6 +381,7 @@ async def test_what_fails_at_the_end_of_the_topic_is_handled_again(
         consumer_type=ConsumerType.Exclusive,
         concurrency=3,
         redelivery_backoff=[delay_s],
+        hold_failed_keys=False,
     )
     async def handle(message: Message) -> None:
         seen.add((message.data.decode(), message.redelivery_count))

@@ -8,7 +8,6 @@ import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.entry import Columns, encode_batch
-from magnetar.receiving.failed_keys import FailedKeys
 from tests.client.memory_broker import MemoryCluster
 from tests.client.waiting import drain_group
 from tests.support.waiting import eventually
@@ -167,31 +166,3 @@ async def test_a_lost_link_and_a_seek_forget_what_was_held(
         consumer.negative_acknowledge(message, 0)
         cluster.drop_links()
     assert len(await drain(consumer, 30)) == 30
-
-
-def test_a_message_under_way_is_refused_until_the_broker_knew() -> None:
-    keys = FailedKeys()
-    keys.add("a", (1, 0, 0))
-    keys.sent(5)
-
-    assert keys.refuses("a", (1, 0, 3))
-    assert not keys.refuses("b", (1, 0, 4))
-    assert not keys.refuses(None, (1, 0, 5))
-    keys.confirmed(4)
-    assert keys.refuses("a", (1, 0, 3))
-    keys.confirmed(5)
-    assert not keys.refuses("a", (1, 0, 3))
-    assert not keys
-
-
-def test_the_failed_one_ends_the_waiting_when_it_comes_but_not_that_of_another() -> None:
-    keys = FailedKeys()
-    keys.add("a", (1, 0, 0))
-    keys.sent(5)
-    keys.add("a", (1, 0, 3))
-
-    assert not keys.refuses("a", (1, 0, 0))
-    assert keys.refuses("a", (1, 0, 6))
-    keys.sent(6)
-    keys.confirmed(6)
-    assert not keys
