@@ -2371,4 +2371,34 @@ CATALOG: tuple[Mutant, ...] = (
         "B5: a ledger that is restored to the bookies is deleted, as it was in the original",
         ("ledger/backup/restore.py", "doomed_ledgers=()", "doomed_ledgers=record.doomed_ledgers"),
     ),
+    _mutant(
+        "order_ends_at_first_confirmation",
+        "M24: a key is released before the returns of its messages in transit are confirmed",
+        (
+            "client/magnetar/receiving/unconfirmed_returns.py",
+            "                self.add(held, place)\n",
+            "",
+        ),
+        workload="order",
+    ),
+    _mutant(
+        "order_ignores_given_back",
+        "M24: prefetched messages overtake one of their key that is given back",
+        (
+            "client/magnetar/receiving/consumer.py",
+            "self._options.holds_keys:\n                self._returns.hold_key_of(message)",
+            "self._options.holds_keys:\n                pass",
+        ),
+        workload="order",
+    ),
+    _mutant(
+        "order_of_handler_lost_at_failure",
+        "M24: the prefetched messages overtake one whose handler has failed",
+        (
+            "client/magnetar/receiving/consumer.py",
+            "self._returns.hold_all_after(place := _first_place(message))",
+            "place = _first_place(message)",
+        ),
+        workload="order",
+    ),
 )

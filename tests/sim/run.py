@@ -41,6 +41,7 @@ WORKLOADS = (
     "mqtt_transactions",
     "half_messages",
     "restores",
+    "order",
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3
@@ -75,8 +76,14 @@ def _collect_killed_tasks() -> None:
 
 
 def assert_pure() -> None:
-    """Assert that no library with threads or real I/O is loaded."""
+    """Assert that no library with threads or real I/O is loaded.
+
+    The SDK's consumers of the workload `order` import gRPC, but must never start it.
+    """
     loaded = [name for name in FORBIDDEN if name in sys.modules]
+    if "tests.sim.order.world" in sys.modules:
+        assert not sys.modules["magnetar.concurrency.after_fork"]._used, "the SDK has started gRPC"
+        loaded.remove("grpc")
     assert not loaded, f"the simulator loaded {loaded}"
     assert threading.active_count() == 1, threading.enumerate()
 

@@ -81,6 +81,7 @@ def test_seeds_are_clean_and_repeat_exactly_in_another_process(run_seeds) -> Non
     ("seed", "workload"),
     [
         (20, "transactions"),
+        pytest.param(14, "order", marks=pytest.mark.extended),
         pytest.param(16, "mqtt", marks=pytest.mark.extended),
         pytest.param(46, "mqtt_transactions", marks=pytest.mark.extended),
         pytest.param(76, "mqtt_exchange", marks=pytest.mark.extended),

@@ -57,6 +57,10 @@ def build(
         return HalfMessageWorld(seed, keep_trace)
     if workload == "restores" or (workload is None and seed % 30 == 4):
         return RestoreWorld(seed, keep_trace)
+    if workload == "order" or (workload is None and seed % 30 == 14):
+        from tests.sim.order.world import OrderWorld  # the SDK imports gRPC; see `assert_pure`
+
+        return OrderWorld(seed, keep_trace)
     chosen = workload or ("log" if seed % 3 == 0 else "cluster")
     config = draw(seed, chosen)
     if chosen == "log":
