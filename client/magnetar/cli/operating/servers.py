@@ -333,8 +333,8 @@ def bookie(
     rack: Annotated[
         str,
         typer.Option(
-            help="Location as RACK or /REGION/RACK, to spread copies across racks. Default: the host's"
-            " name."
+            help="Location as RACK or /REGION/RACK, to spread copies across racks."
+            " Default: the host's name."
         ),
     ] = "",
     advertised: Advertised = "",
