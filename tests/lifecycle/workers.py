@@ -17,6 +17,11 @@ from tests.lifecycle.sites import Site
 HOUR_MS = 3_600_000
 
 
+def position_argument(name: str, start: InitialPosition) -> dict[str, InitialPosition]:
+    """Leave the argument out if the manual says that it is the default."""
+    return {} if start is InitialPosition.Earliest else {name: start}
+
+
 class WorkerClient(Client):
     """A client that remembers its consumer, which `Client.on` does not return."""
 
@@ -96,10 +101,11 @@ class Worker:
         return {
             "consumer_type": self.options.type,
             "consumer_name": self.name,
-            "initial_position": start,
+            **position_argument("initial_position", start),
             "negative_ack_redelivery_delay_ms": 10,
             "tags": self.options.filter.tags,
             "filter": self.options.filter.condition,
+            "replace_filter": True,
             "dead_letter_policy": DeadLetterPolicy(limit) if limit else None,
         }
 

@@ -7,6 +7,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     compacting,
     consuming,
     credentials,
+    defaults,
     expiring,
     following,
     gateway,

@@ -19,7 +19,7 @@ from tests.lifecycle.verdict import (
     require,
     require_eventually,
 )
-from tests.lifecycle.workers import Puller
+from tests.lifecycle.workers import Puller, position_argument
 from tests.lifecycle.world import NAMESPACE, SUBSCRIPTIONS, World, full, number_of, path
 
 
@@ -39,7 +39,9 @@ async def create_subscription(world: World, target: tuple[Topic, str]) -> None:
     start = InitialPosition.Earliest if earliest else InitialPosition.Latest
     world.note(f"{name} at {start.name}")
     try:
-        await world.admin.subscriptions.create(full(topic), name, start)
+        await world.admin.subscriptions.create(
+            full(topic), name, **position_argument("start", start)
+        )
     except ResourceExists:
         if name not in topic.inherited:
             raise
