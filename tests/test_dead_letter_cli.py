@@ -33,8 +33,14 @@ def marked(where: str, url: str, message: str, **marks: str) -> None:
     run("produce", where, "-m", message, *options, url=url)
 
 
+def subscribe(topic: str, name: str, url: str) -> None:
+    run("admin", "topics", "create", topic, url=url)
+    run("admin", "subscriptions", "create", topic, name, url=url)
+
+
 def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
     dead_topic = "cli-orders-audit-dead"
+    subscribe("cli-orders", "audit", url)
     marked(
         dead_topic,
         url,
@@ -78,7 +84,7 @@ def test_dead_letters_are_listed_shown_and_moved_back(url: str) -> None:
         )
     )
     assert moved == [{"moved": 1, "topic": "persistent://public/default/cli-orders"}]
-    printed = run("consume", "cli-orders", "-s", "s", "-n", "1", url=url)
+    printed = run("consume", "cli-orders", "-s", "audit", "-n", "1", url=url)
     assert printed == "second\n"
     assert "first" in run("dlq", "peek", dead_topic, url=url)
 
@@ -93,6 +99,7 @@ def test_a_dead_letter_of_a_senseless_time_is_listed(url: str) -> None:
 
 
 def test_that_there_are_no_dead_letters_is_told(url: str) -> None:
+    subscribe("cli-none", "s", url)
     marked("cli-none-dead", url, "one", topic="cli-none", subscription="s")
     run("dlq", "redrive", "cli-none-dead", url=url)
 
@@ -101,12 +108,24 @@ def test_that_there_are_no_dead_letters_is_told(url: str) -> None:
         assert (done.exit_code, done.stdout, done.stderr) == (0, "", "no dead letters\n"), verb
 
 
+def test_a_redrive_to_a_topic_that_is_gone_fails(url: str) -> None:
+    marked("cli-gone-dead", url, "one", topic="cli-gone", subscription="s")
+
+    done = invoke("dlq", "redrive", "cli-gone-dead", url=url)
+
+    assert done.exit_code == 1
+    assert "topic persistent://public/default/cli-gone no longer exists" in done.stderr
+    assert "one" in run("dlq", "peek", "cli-gone-dead", url=url)
+
+
 def test_what_cannot_go_back_is_told(url: str) -> None:
     run("produce", "cli-lost", "-m", "one", "-m", "two", url=url)
 
     done = invoke("dlq", "redrive", "cli-lost", url=url)
 
     assert done.exit_code == 0
-    assert "2 remain: have no original topic; name a topic with --to" in done.stderr
+    assert (
+        "2 remain: name no original topic and subscription; name a topic with --to" in done.stderr
+    )
     run("dlq", "redrive", "cli-lost", "--to", "cli-found", url=url)
     assert run("consume", "cli-found", "-s", "s", "-n", "2", url=url) == "one\ntwo\n"

@@ -1,7 +1,7 @@
 """Recognises a dead-letter topic by the dead letters that brokers have published to it.
 
 The topic's name cannot be used, because any topic can be configured to receive dead letters. The
-check needs no new stored data, so it also works for topics that earlier releases wrote.
+check works for topics that earlier releases wrote. Only a peer's dead letters need a record.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ async def has_dead_letters(state: TopicState, log: TopicLog) -> bool:
     If a batch is unreadable, the result is True. This answer cannot lose messages: a dead-letter
     topic ignores inherited policies that discard messages, such as a TTL.
     """
+    if state.replication.shares_dead_letters:
+        return True
     for name in filter(is_forwarding, state.sources.names):
         source = state.sources.get(name)
         if source is None or not source.confirmed:

@@ -16,6 +16,7 @@ from broker.api.requests import (
     OnEnded,
     OnEvent,
     OpenConsumer,
+    RedriveRequest,
     SubscriptionKind,
 )
 from broker.topic.compaction.compactor import Compactor
@@ -33,6 +34,7 @@ from broker.topic.forwarding.forward_queue import is_forwarding
 from broker.topic.forwarding.topic_queues import TopicQueues
 from broker.topic.inactivity import Inactivity
 from broker.topic.log.epoch_gate import EpochWait
+from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import done
@@ -42,6 +44,7 @@ from broker.topic.publishing.publishing import Publishing
 from broker.topic.pulling.pull_sessions import PullSessions
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.rates.subscribe_rate import SubscribeRate
+from broker.topic.replication.redrive_sites import RedriveSites
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.backlog_quota import BacklogQuota
@@ -56,9 +59,12 @@ from broker.topic.retention.skipped import SkippedMessages
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
+from broker.topic.state.recipients import is_for, recipient_of
+from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.subscription_name import SEPARATOR
 from broker.topic.subscribing import Subscribing
 from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.addressed import skip_addressed
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
@@ -66,6 +72,7 @@ from ledger.managed_log import LogPolicy
 from ledger.offload.waiting import limited_wait
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
+from magnetar.entry import parse_header
 from magnetar.errors import (
     ConnectionFailed,
     CorruptRecord,
@@ -74,8 +81,10 @@ from magnetar.errors import (
     LedgerNotFound,
     MagnetarError,
     NotOwner,
+    NotSupported,
     OperationTimeout,
     ResourceInUse,
+    SubscriptionNotFound,
     TopicMoved,
     TopicNotFound,
 )
@@ -156,7 +165,9 @@ class Topic:
             replication=self.state.replication,
             departures=self.state.cleared,
         )
-        self.replication = TopicReplication(Replica(self, self.state, context.site))
+        self.replication = TopicReplication(
+            Replica(self, self.state, context.site), context.forwarding.forwarder.stats
+        )
         self.publishing = Publishing(
             host=self,
             log=log,
@@ -196,6 +207,7 @@ class Topic:
         Raises the error of a failed read. Raises NotOwner if the topic closes during recovery, so
         that no background work is started for a closed topic.
         """
+        self.log.on_addressed = self._addressed
         await self.state.load()
         if await has_dead_letters(self.state, self.log):
             self._has_dead_letters, self.policies = True, self.policies.for_dead_letters()
@@ -209,6 +221,7 @@ class Topic:
         self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded(replicated=subscription.name in self.replication.subscriptions)
+            skip_addressed(subscription, self.log)
         self.publishing.loaded()
         self.schedule.start()
         self.quota.loaded()
@@ -348,13 +361,49 @@ class Topic:
     def may_send_dead_letters(self, producer_name: str) -> bool:
         return is_forwarding(producer_name)
 
-    def storing(self, producer_name: str, batch: Buffer) -> None:
-        """Mark this topic as a dead-letter topic if the batch about to be appended holds dead
-        letters.
+    def storing(self, producer_name: str, batch: Buffer) -> MagnetarError | None:
+        """Look at a broker's batch that is about to be appended. Return an error to refuse it."""
+        if recipient := recipient_of(batch, parse_header(batch)):
+            return self._refusal_for(recipient)
+        self.notice_dead_letters(producer_name, batch)
+        return None
 
-        A dead-letter topic ignores inherited policies that would discard its messages, such as a
-        TTL.
+    def _refusal_for(self, recipient: str) -> MagnetarError | None:
+        found = [self.subscription_named(recipient), *self.members_of(recipient)]
+        if all(one is None or one.deleted for one in found):
+            group, _, member = recipient.partition(SEPARATOR)
+            return SubscriptionNotFound(
+                f"{f'member {member!r} of ' if member else ''}subscription {group!r} of"
+                f" {self._name} no longer exists; create it again, or name a topic with --to"
+            )
+        if peers := self.replication.peers_without_recipients():
+            return NotSupported(
+                f"a redrive to one subscription of {self._name} needs this release on all servers"
+                f" of cluster {peers[0]}; to publish to all subscriptions of a topic, name it with"
+                " --to"
+            )
+        return None
+
+    def _addressed(self, entry: StoredEntry, recipient: str) -> None:
+        """Acknowledge a redriven entry in all subscriptions but its recipient.
+
+        Subscriptions of one name in two clusters are the same only if they are replicated.
         """
+        is_of_peer = self.replication.is_from_peer(entry)
+        for subscription in self.subscriptions():
+            is_namesake = is_of_peer and subscription.name not in self.replication.subscriptions
+            if is_namesake or not is_for(recipient, subscription.name):
+                subscription.acknowledging.acknowledge_range(entry.first_ordinal, entry.end_ordinal)
+
+    def forwarded(self, plan: ForwardPlanned) -> None:
+        self.replication.forwarded(plan)
+
+    def redrive_sites(self, request: RedriveRequest, on_wait: Callable[[], None]) -> RedriveSites:
+        patience_s = request.stall_timeout_s
+        return self.replication.redrive_sites(request.subscription, patience_s, on_wait)
+
+    def notice_dead_letters(self, producer_name: str, batch: Buffer) -> None:
+        """Make this a dead-letter topic, which ignores inherited policies that discard messages."""
         if not self._has_dead_letters and is_dead_letter_batch(producer_name, batch):
             self._has_dead_letters = True
             self.follow(self.resolved_policies, self.log.managed.policy)
@@ -418,7 +467,9 @@ class Topic:
 
     def add_subscription(self, name: str, kind: SubscriptionKind, floor: int) -> Subscription:
         """Create the local copy of a subscription that is replicated from another cluster."""
-        return self.subscribing.add_replicated(name, kind, floor)
+        added = self.subscribing.add_replicated(name, kind, floor)
+        skip_addressed(added, self.log)
+        return added
 
     async def delete_subscription(self, name: str) -> None:
         """Durably delete a subscription or a whole broadcast group. Raises SubscriptionNotFound."""

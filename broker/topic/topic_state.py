@@ -19,8 +19,14 @@ from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
+from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.record_format import FeatureRecord
-from broker.topic.state.replication_records import IdsCancelled, ScheduleCompared
+from broker.topic.state.replication_records import (
+    AcknowledgementsWithheld,
+    DeadLettersShared,
+    IdsCancelled,
+    ScheduleCompared,
+)
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import (
@@ -65,7 +71,9 @@ from metadata.levels import (
     ABORTED_INPUTS,
     COMPARED_SCHEDULES,
     ENCRYPTED_BATCHES,
+    RECIPIENTS,
     RELEASE_TIMES,
+    REPLICATED_DEAD_LETTERS,
     SKIPPED_MESSAGES,
     SOURCE_DETAILS,
     STORED_PROPERTIES,
@@ -198,6 +206,7 @@ class TopicState:
         self.cleared.replayed(prefix.first_ordinal, body)
         self._log.offsets.appended(batch, prefix.append_time_ms)
         self._log.priorities.stored(position.ledger_id, position.entry_id, batch, header)
+        self._log.recipients.stored(prefix.first_ordinal, batch, header)
         end = prefix.first_ordinal + header.count
         if (transaction_id := transaction_of(batch, header)) and (
             not self._log.transactions.replayed(transaction_id, prefix.first_ordinal, end)
@@ -258,6 +267,8 @@ class TopicState:
                 self.cleared.apply(record)
             case PrioritiesMarked():
                 self._log.priorities.apply(record)
+            case MessagesAddressed():
+                self._log.recipients.apply(record)
             case FeatureRecord():
                 self._features.restore(record)
             case TopicEpoch():
@@ -350,6 +361,10 @@ class TopicState:
             return self.level() >= COMPARED_SCHEDULES
         if isinstance(record, PartlyAcknowledged):
             return self.level() >= ENCRYPTED_BATCHES
+        if isinstance(record, MessagesAddressed):
+            return self.level() >= RECIPIENTS
+        if isinstance(record, AcknowledgementsWithheld | DeadLettersShared):
+            return self.level() >= REPLICATED_DEAD_LETTERS
         if isinstance(record, InputsAborted):
             return self.level() >= ABORTED_INPUTS
         return not isinstance(record, Suspected) or self.level() >= SUSPECTS
@@ -390,6 +405,8 @@ class TopicState:
         self._log.transactions.checkpointed()
         for marked in self._log.priorities.changes():
             self.write(marked, lambda _error: None)
+        for addressed in self._log.recipients.changes() if self.level() >= RECIPIENTS else ():
+            self.write(addressed, lambda _error: None)
         if self.unknown_outcomes:
             for ranges in range_records(0, self.unknown_outcomes.between()):
                 self.write(ranges, lambda _error: None)
@@ -454,6 +471,7 @@ class TopicState:
         records += self.schedule.snapshot(self._log.fired)
         records += self._log.offsets.snapshot(self._log.end_ordinal)
         records += self._log.priorities.snapshot()
+        records += self._log.recipients.snapshot()
         records += self._log.transactions.snapshot(self._log.end_ordinal)
         for feature in self._features:
             records += feature.snapshot()

@@ -744,11 +744,12 @@ class Client(Handling, Closable):
         patience_millis: int = 30_000,
         on_progress: Callable[[RedriveReport], None] = ignore_progress,
     ) -> RedriveReport:
-        """Move dead letters back to their original topics, or to another topic.
+        """Move dead letters back to the subscriptions that failed them, or to another topic.
 
         The call covers the messages that exist when it starts. Each is written exactly once and
         then acknowledged in the dead-letter topic, so it is safe to repeat an interrupted call.
-        Dead letters are not replicated, so the call visits every site (cluster) in the service URL.
+        A message whose topic or subscription is gone stays, and counts as refused. The call visits
+        every site (cluster) in the service URL.
 
         A moved message gets the property `redriven.count`, and `redriven.from` with the topic and
         the id that it had as a dead letter. It goes to the current partition of its key by the
@@ -757,7 +758,8 @@ class Client(Handling, Closable):
         Args:
             dead_letter_topic: The topic that holds the dead letters.
             subscription: The subscription of that topic in which moved messages are acknowledged.
-            to: The target topic. By default each message returns to the topic where it failed.
+            to: A topic whose subscriptions all get the messages. By default each message returns
+                only to the subscription that failed it.
             max_messages: The maximum number of messages to move. None or 0 means all.
             filter: Selects the messages to move, as in `dead_letter.reason LIKE '%timeout%'`. Other
                 messages stay in the dead-letter topic.
@@ -771,7 +773,7 @@ class Client(Handling, Closable):
         Raises:
             InvalidArgument: An argument is invalid, or `to` is the dead-letter topic itself.
             TopicNotFound: The dead-letter topic does not exist.
-            ConsumerBusy: Another redrive of the topic is running.
+            ConsumerBusy: Another redrive of the topic is running, or is still being replicated.
             ConnectionFailed: Nothing was moved for `patience_millis`, the connection was lost, or a
                 site is unreachable.
         """

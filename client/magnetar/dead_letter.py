@@ -20,6 +20,7 @@ from magnetar.topic import MAX_NAME_BYTES, TopicName
 PREFIX: Final = "dead_letter."
 TOPIC: Final = "dead_letter.topic"
 SUBSCRIPTION: Final = "dead_letter.subscription"
+MEMBER: Final = "dead_letter.member"
 MESSAGE_ID: Final = "dead_letter.message_id"
 ATTEMPTS: Final = "dead_letter.attempts"
 REASON: Final = "dead_letter.reason"
@@ -67,6 +68,8 @@ class DeadLetter:
     """The time when the original producer sent the message."""
     producer_name: str
     sequence_id: int
+    member: str = ""
+    """The consumer name, if the subscription is a broadcast group."""
 
     def properties(self) -> dict[str, str]:
         """Return these fields as message properties."""
@@ -80,7 +83,7 @@ class DeadLetter:
             PUBLISHED_AT_MS: str(self.published_at_ms),
             PRODUCER: self.producer_name,
             SEQUENCE_ID: str(self.sequence_id),
-        }
+        } | ({MEMBER: self.member} if self.member else {})
 
     @classmethod
     def of(cls, properties: Mapping[str, str]) -> DeadLetter | None:
@@ -98,6 +101,7 @@ class DeadLetter:
             published_at_ms=_number(properties, PUBLISHED_AT_MS),
             producer_name=properties.get(PRODUCER, ""),
             sequence_id=_number(properties, SEQUENCE_ID),
+            member=properties.get(MEMBER, ""),
         )
 
 

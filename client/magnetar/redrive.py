@@ -36,7 +36,8 @@ class RedriveReport:
         unwanted: The number of messages that did not match `filter` and `tags`.
         without_target: The number of messages that have no target topic. A message has no target if
             it lacks the `dead_letter.*` properties and the call had no `to` argument.
-        refused: The number of messages that their target topics refused.
+        refused: The number of messages that could not be moved, for example because their topic or
+            subscription is gone.
         problem: The reason for the latest refusal or failed attempt, or an empty string.
         targets: The number of moved messages for each target topic.
     """
@@ -108,10 +109,27 @@ async def redrive(
         )
     if not connections.sites.several:
         return await _redrive_site(connections, topic, options, RedriveReport(), on_progress)
+    total = await _redrive_sites(connections, topic, options, RedriveReport(), on_progress)
+    is_at_limit = 0 < options.max_messages <= total.moved
+    if total.moved and total.refused and not is_at_limit:
+        # One site may have moved what another one had left to it
+        moved = RedriveReport(total.moved, targets=total.targets)
+        return await _redrive_sites(connections, topic, options, moved, on_progress)
+    return total
+
+
+async def _redrive_sites(
+    connections: Connections,
+    topic: TopicName,
+    options: RedriveOptions,
+    before: RedriveReport,
+    on_progress: OnProgress,
+) -> RedriveReport:
+    """Move dead letters back at each site of the service URL, and add the counts to `before`."""
     total = None
     with suppress(TopicNotFound):
-        total = await _redrive_site(connections, topic, options, RedriveReport(), on_progress)
-    total = await _redrive_other_sites(connections, topic, options, total, on_progress)
+        total = await _redrive_site(connections, topic, options, before, on_progress)
+    total = await _redrive_other_sites(connections, topic, options, total, before, on_progress)
     if total is None:
         raise TopicNotFound(f"{topic.full} does not exist at any site of the service URL")
     return total
@@ -122,6 +140,7 @@ async def _redrive_other_sites(
     topic: TopicName,
     options: RedriveOptions,
     total: RedriveReport | None,
+    before: RedriveReport,
     on_progress: OnProgress,
 ) -> RedriveReport | None:
     """Move dead letters back at the other sites (clusters) in the service URL.
@@ -144,9 +163,7 @@ async def _redrive_other_sites(
     for site in connections.to_each_site():
         try:
             if site.addresses != served:
-                total = await _redrive_site(
-                    site, topic, options, total or RedriveReport(), on_progress
-                )
+                total = await _redrive_site(site, topic, options, total or before, on_progress)
         except TopicNotFound:
             continue
         except (ConnectionFailed, OperationTimeout) as error:

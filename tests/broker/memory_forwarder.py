@@ -8,8 +8,10 @@ from contextlib import suppress
 
 from broker.api.requests import SYSTEM, InitialPosition, OpenConsumer, Receipt
 from broker.topic.publishing.producer_session import ProducerSession
+from magnetar.admin.topic_values import TopicStats
 from magnetar.entry import parse_header
-from magnetar.errors import ConnectionFailed, MagnetarError
+from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported, TopicNotFound
+from magnetar.topic import TopicName
 
 
 class MemoryForwarder:
@@ -34,6 +36,18 @@ class MemoryForwarder:
             found = await broker.lookup(SYSTEM, topic)  # type: ignore[attr-defined]
             return int(found.partitions)
         raise ConnectionFailed("no broker is available")
+
+    async def exists(self, topic: str) -> bool:
+        for broker in self._brokers():
+            try:
+                await broker.catalog.existing(TopicName.parse(topic))  # type: ignore[attr-defined]
+            except TopicNotFound:
+                return False
+            return True
+        raise ConnectionFailed("no broker is available")
+
+    async def stats(self, topic: str) -> TopicStats:
+        raise NotSupported("a world without a network replicates no dead letters")
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         for broker in self._brokers():

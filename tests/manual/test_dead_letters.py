@@ -70,7 +70,7 @@ async def test_a_redrive_that_is_repeated_moves_each_message_once(
         await server.restart()
 
     assert moved == [7, 23, 0]
-    assert sorted(numbers(await stored(client))) == sorted([*range(30)] * 2)
+    assert sorted(numbers(await client.admin.subscriptions.peek(TOPIC, "s", 100))) == [*range(30)]
     await until_backlog(client, "s", 30)
 
 

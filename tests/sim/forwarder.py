@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from broker.api.requests import InitialPosition, OpenConsumer
+from magnetar.admin.topic_values import TopicStats
 from magnetar.entry import parse_header
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, NotSupported
 from magnetar.runtime.network import Address
 from tests.sim import messages
 from tests.sim.client_process import KEEPALIVE_S, OPEN_TIMEOUT_S, Stream
@@ -30,6 +31,9 @@ class SimForwarder:
 
     async def partitions(self, topic: str) -> int:
         return 0
+
+    async def stats(self, topic: str) -> TopicStats:
+        raise NotSupported("the simulator has no replicated subscription with dead letters")
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         request = OpenConsumer(

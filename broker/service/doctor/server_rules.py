@@ -24,6 +24,7 @@ from broker.service.doctor.findings import (
 )
 from broker.service.monitoring.departures import Departure
 from broker.service.monitoring.ledger_census import LedgerCounts
+from broker.topic.replication.cursor_changes import LOCAL_DEAD_LETTERS
 from broker.topic.replication.sender import full_link
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
@@ -326,7 +327,11 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
             f"check the link, the replication rates, and `magnetar cluster health` of {lag.peer}"
         )
         command = lifting(lag.waiting, topic) or magnetar("admin clusters list")
+        effect = f"{lag.messages:,} messages exist at this site only, and their space is not freed"
         if "conflicting " in lag.waiting:
+            remedy = lag.waiting.rpartition("; ")[2]
+        if LOCAL_DEAD_LETTERS in lag.waiting:
+            effect = f"{lag.peer} cannot free their space, and delivers them again after a failover"
             remedy = lag.waiting.rpartition("; ")[2]
         if is_full:
             remedy = "wait while the lag shrinks; if it grows, publish less or get a faster link"
@@ -337,8 +342,7 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
             code=Code.REPLICATION_LAGS,
             problem=f"replication to {lag.peer}"
             f" {'waits: ' + lag.waiting if lag.waiting else 'is slow'}",
-            effect=f"{lag.messages:,} messages exist at this site only, and their space is not"
-            " freed",
+            effect=effect,
             remedy=remedy,
             command=command,
             topic=topic,

@@ -50,5 +50,9 @@ class KeyTable:
         self._ordinals[slot] = ordinal
         return previous
 
+    def get(self, key: bytes) -> int:
+        """Return a key's ordinal, or ABSENT."""
+        return self._ordinals[self._find(key)[0]]
+
     def __contains__(self, key: bytes) -> bool:
         return self._ordinals[self._find(key)[0]] != ABSENT

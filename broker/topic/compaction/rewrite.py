@@ -123,7 +123,7 @@ class Rewrite:
         keys = max(min(self._limits.compaction_keys, target - start), first[0].count)
         salt = repr(self._clock.monotonic_s()).encode()[-16:]
         marks = {log.gaps.end_before(mark.ordinal) for mark in log.layout_marks}
-        survivors = Survivors(start, keys, salt, marks, rules)
+        survivors = Survivors(start, keys, salt, marks, rules, log.recipients.addressed)
         async with aclosing(self._log_entries(after, start, target)) as entries:
             async for entry in entries:
                 if not survivors.scan(entry):

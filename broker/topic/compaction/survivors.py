@@ -9,6 +9,7 @@ from broker.topic.compaction.key_table import ABSENT, KeyTable
 from broker.topic.log.compacted_entry import CompactedEntry
 from broker.topic.log.cut_entry import cut_entry
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.transaction_state import Ranges
 from magnetar.entry import Attribute, EntryView, Flag, indexes_of, parse_header, parse_prefix
 from magnetar.entry.foreign import max_timestamp_ms
 from magnetar.errors import InvalidFrame, MessageTooLarge, NotSupported
@@ -73,11 +74,18 @@ class Survivors:
 
     First `scan` the log's entries from the ordinal `start` on. Then call `keep` for each entry of
     the old run, and for the scanned entries again, in order. `marks` are the ordinals at which the
-    layout epochs of a resized topic begin.
+    layout epochs of a resized topic begin. `addressed` has those of the redriven messages, which
+    are no values of their keys.
     """
 
     def __init__(
-        self, start: int, keys: int, salt: bytes, marks: Collection[int], rules: TombstoneRules
+        self,
+        start: int,
+        keys: int,
+        salt: bytes,
+        marks: Collection[int],
+        rules: TombstoneRules,
+        addressed: Ranges,
     ) -> None:
         self._start = start
         self._table = KeyTable(keys, salt)
@@ -85,6 +93,7 @@ class Survivors:
         self._states = bytearray()
         self._marks = marks
         self._rules = rules
+        self._addressed = addressed
         # After a resize, another partition may have an older value of a deleted key.
         self._keeps_tombstones = bool(marks)
 
@@ -99,7 +108,7 @@ class Survivors:
         if entry.count > table.room or len(states) >= self._max_messages:
             return False
         assert entry.first_ordinal == self.horizon, "the scan must leave out no entry"
-        if entry.removed:
+        if entry.removed or entry.first_ordinal in self._addressed:
             states += bytes([_SUPERSEDED]) * entry.count
             return True
         states += _KEPT * entry.count
@@ -118,6 +127,8 @@ class Survivors:
         pinned = 1 << entry.count - 1 if is_pinned else 0
         if not entry.present:  # it was aborted, or erased by an earlier pass
             return _emptied(entry, rules.now_ms) if is_last else None
+        if entry.first_ordinal in self._addressed:
+            return self._while_needed(entry) or (_emptied(entry, rules.now_ms) if is_last else None)
         if isinstance(entry, CompactedEntry):
             found, compacted_ms = keys_of(entry), entry.compacted_ms
             kept = entry.kept & ~self._superseded(entry, found)
@@ -139,6 +150,20 @@ class Survivors:
             return _emptied(entry, rules.now_ms) if is_last else None
         body, picked = reduced(entry, kept)
         return CompactedEntry(entry, body, picked, kept, kept & tombstones, compacted_ms)
+
+    def _while_needed(self, entry: StoredEntry) -> CompactedEntry | None:
+        """Keep redriven messages until they are consumed, or their keys get later messages."""
+        if entry.end_ordinal <= self._rules.consumed:
+            return None
+        indexes = indexes_of(entry.picked) if entry.picked else range(entry.count)
+        replaced = [
+            index
+            for index, key in zip(indexes, keys_of(entry).keys, strict=True)
+            if key is not None and self._table.get(key) > entry.first_ordinal
+        ]
+        if not (kept := entry.present & ~_mask_of(replaced, entry.count)):
+            return None
+        return CompactedEntry(entry, *reduced(entry, kept), kept, 0, self._rules.now_ms)
 
     def _superseded(self, entry: StoredEntry, found: Keys) -> int:
         indexes = indexes_of(entry.picked) if entry.picked else range(entry.count)

@@ -46,7 +46,8 @@ class ConsumedLog:
         summary = None if has_backlog else self._log.last_summary()
         try:
             with nullcontext() if summary is None else short_wait():
-                return await last_complete(await self.readable.last_entry(), self.readable)
+                last = await self.readable.last_entry()
+                return await last_complete(last, self.readable, self._log.recipients.addressed)
         except StoreUnavailable:
             if summary is None:
                 raise

@@ -10,7 +10,7 @@ from broker.api.requests import InitialPosition, OffsetOutOfRange
 from broker.topic.compaction.compactor import Compactor
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
 from broker.topic.log.holes import LOST
-from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
+from broker.topic.log.stored_entry import AbortedEntry, ErasedEntry, StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
@@ -75,6 +75,10 @@ class Fetched(NamedTuple):
     def messages(self) -> tuple[EntryView, list[int]]:
         """Return a view, and the indexes of the remaining messages. Raises InvalidFrame."""
         return self.entry.view(), indexes_of(self.entry.present)
+
+
+def _without(entry: StoredEntry) -> StoredEntry:
+    return ErasedEntry(entry, (1 << entry.count) - 1)
 
 
 class Fetcher:
@@ -205,10 +209,13 @@ class Fetcher:
             entries = await self._uncompacted(offset, max_bytes)
         if not entries or entries[0].first_ordinal > offset:
             await self._check_range(offset)  # retention may have deleted it meanwhile
-        if not committed:
-            return [Fetched(x.original if isinstance(x, AbortedEntry) else x) for x in entries]
-        # A transaction that was open during the read may have been aborted since.
-        return [Fetched(one) for one in entries if one.first_ordinal < end]
+        if committed:  # a transaction that was open during the read may have been aborted since
+            entries = [one for one in entries if one.first_ordinal < end]
+        else:
+            entries = [one.original if isinstance(one, AbortedEntry) else one for one in entries]
+        if addressed := self._log.recipients.addressed:
+            entries = [_without(one) if one.first_ordinal in addressed else one for one in entries]
+        return [Fetched(one) for one in entries]
 
     async def _uncompacted(self, offset: int, max_bytes: int) -> list[StoredEntry]:
         """Read the log, but the compacted run where retention has deleted the log."""

@@ -98,9 +98,11 @@ class ForwardBatch:
         self.size_bytes += copy.size_bytes
         self._masks[piece.queued.key] = self.mask_of(piece.queued) | piece.mask
 
-    def accepts(self, group: int | None) -> bool:
+    def accepts(self, group: int | None, recipient: str) -> bool:
         """Return whether a message of this `batch_group` may join. If not, the batch is closed."""
-        self.is_closed |= bool(self.copies) and (group is None or group != self.copies[0].group)
+        if self.copies:
+            first = self.copies[0]
+            self.is_closed |= group is None or (group, recipient) != (first.group, first.recipient)
         return not self.is_closed
 
     def mask_of(self, queued: QueuedEntry) -> int:

@@ -18,7 +18,7 @@ from magnetar.entry import (
     parse_prefix,
 )
 from magnetar.entry.layout import MAX_PROPERTIES, Flag, columns_except
-from magnetar.errors import NotSupported
+from magnetar.errors import MagnetarError, NotSupported
 
 OVERHEAD_BYTES = 64
 
@@ -51,6 +51,8 @@ class Copy:
     group: int | None
     """The message's `EntryView.batch_group`."""
     schema_version: int
+    recipient: str
+    """The only subscription that gets the copy, or "" if all do."""
 
     @property
     def size_bytes(self) -> int:
@@ -65,6 +67,13 @@ class Labels(Protocol):
     @property
     def cancelled(self) -> bool:
         """Whether the copies are no longer wanted, for example because their redrive has ended."""
+
+    @property
+    def recipient(self) -> str:
+        """The only subscription of the target that gets the copies, or "" if all do."""
+
+    def refused(self, error: MagnetarError) -> None:
+        """Handle that the target takes no copies for `recipient`."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the complete properties for the copy of a message."""
@@ -93,6 +102,7 @@ def copy_of(view: EntryView, entry: StoredEntry, index: int, labels: Labels) -> 
         view.header.codec,
         view.batch_group(index),
         view.schema_version(index),
+        labels.recipient,
     )
 
 
@@ -126,7 +136,7 @@ def encode_copies(
     properties = [copy.properties for copy in copies]
     columns = Columns(
         checksums=known if len(known) == len(copies) else None,
-        provenance=[encode_provenance(copy.origin) for copy in copies],
+        provenance=[encode_provenance(copy.origin, copy.recipient) for copy in copies],
         properties=properties if any(properties) else None,
     )
     if schema_version != NO_SCHEMA_VERSION:

@@ -11,7 +11,7 @@ from broker.topic.forwarding.forward_queue import ForwardQueue, QueueHost, is_fo
 from broker.topic.forwarding.partitions import is_partition_of, planned
 from broker.topic.forwarding.topic_queues import TopicQueues
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.subscription_name import group_of
+from broker.topic.state.subscription_name import group_of, member_of
 from magnetar.dead_letter import (
     BEFORE,
     MAX_LEVELS,
@@ -70,6 +70,11 @@ class DeadLetterLabels:
     failed_at_ms: int
     cancelled: bool = False
     to_default_topic: bool = False
+    member: str = ""
+    recipient: str = ""
+
+    def refused(self, error: MagnetarError) -> None:
+        """Do nothing, because dead letters have no recipient."""
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the message's own properties, plus the properties that describe its failure.
@@ -95,6 +100,7 @@ class DeadLetterLabels:
             published_at_ms=time_ms,
             producer_name=producer_name,
             sequence_id=sequence_id,
+            member=self.member,
         )
         return with_dead_letter(properties, letter)
 
@@ -162,6 +168,7 @@ class TopicDeadLetters:
             self._queues.context.clock.wall_ms(),
             to_default_topic=target
             == default_dead_letter_topic(topic.full, group_of(subscription)),
+            member=member_of(subscription),
         )
         # Messages planned for a former target go there: only it knows whether they arrived.
         former = planned(host.forward_plans, entry, mask, lambda other: not _belongs(other, target))

@@ -41,6 +41,7 @@ from magnetar.errors import (
     NotSupported,
     PartitionNotFound,
     ResourceNotFound,
+    SubscriptionNotFound,
     TopicNotFound,
     TopicTerminated,
     Unauthorized,
@@ -154,6 +155,8 @@ class ForwardQueue:
         self._limits = limits
         self.on_failure: Callable[[], None] = lambda: None
         """Called after each failure."""
+        self.on_stored: Callable[[ForwardPlanned], None] = lambda _plan: None
+        """Called when the target has stored a batch, before its originals are acknowledged."""
         self.target_subscription = ""
         """A subscription to create at the target before the first message is sent."""
         self.roles: tuple[str, ...] = ()
@@ -433,6 +436,15 @@ class ForwardQueue:
         except TopicTerminated:
             self._clear_plan(plan)  # definitely rejected, and the target cannot be asked later
             raise
+        except (SubscriptionNotFound, NotSupported) as error:
+            if not batch.copies[0].recipient:
+                raise
+            self._clear_plan(plan)
+            self._discard_producer()
+            for piece in batch.pieces:
+                piece.queued.labels.refused(error)
+            self._waiting.put_back(batch.pieces)  # where those of cancelled labels are dropped
+            return
         self._context.counters.forwarded_messages += plan.count
         if epoch == self._host.epoch:
             await self._acknowledge(plan)
@@ -457,6 +469,7 @@ class ForwardQueue:
             MessagePosition(part.ledger_id, part.entry_id, batch_mask=part.mask)
             for part in plan.parts
         ]
+        self.on_stored(plan)
         await done(partial(self._host.acknowledge, positions, None))
 
     # --- collecting
@@ -521,10 +534,10 @@ class ForwardQueue:
         except BaseException:
             self._waiting.put_back([piece])
             raise
-        producer, rest = self._producer, piece.mask
+        producer, rest, recipient = self._producer, piece.mask, queued.labels.recipient
         assert producer is not None
         for index in indexes_of(piece.mask):
-            if self._full(batch) or not batch.accepts(view.batch_group(index)):
+            if self._full(batch) or not batch.accepts(view.batch_group(index), recipient):
                 self._waiting.put_back([Piece(queued, rest)])
                 return
             one = Piece(queued, 1 << index)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from broker.api.requests import Principal, RedriveProgress, RedriveRequest
+from magnetar.admin.topic_values import TopicStats
 from magnetar.errors import NotSupported
 
 
@@ -44,6 +45,12 @@ class Forwarder(Protocol):
     async def partitions(self, topic: str) -> int:
         """Return the topic's number of partitions, or 0 if it is not partitioned."""
 
+    async def exists(self, topic: str) -> bool:
+        """Return whether the topic exists. This does not create it."""
+
+    async def stats(self, topic: str) -> TopicStats:
+        """Return the statistics of a topic or partition. Raises TopicNotFound."""
+
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         """Create a subscription at the earliest message, unless it exists.
 
@@ -69,14 +76,24 @@ class Forwarder(Protocol):
         """
 
 
+def _cannot_look_up(topic: str) -> NotSupported:
+    return NotSupported(
+        f"cannot look up topic {topic}: this broker was started without support for publishing to"
+        " other topics"
+    )
+
+
 class NoForwarder:
     """The `Forwarder` of a broker that cannot publish to other topics. It raises NotSupported."""
 
+    async def exists(self, topic: str) -> bool:
+        raise _cannot_look_up(topic)
+
+    async def stats(self, topic: str) -> TopicStats:
+        raise _cannot_look_up(topic)
+
     async def partitions(self, topic: str) -> int:
-        raise NotSupported(
-            f"cannot look up topic {topic}: this broker was started without support for publishing"
-            " to other topics"
-        )
+        raise _cannot_look_up(topic)
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         raise NotSupported(

@@ -4,6 +4,9 @@ Each message is published exactly once, and then acknowledged in a subscription 
 topic. That subscription stores the progress, so an interrupted redrive continues where it stopped
 when it is started again. If the request has a filter, only matching messages are moved.
 
+Unless the request names a target, a message gets the subscription that failed it as its recipient.
+The target refuses it if that subscription is gone, and it then stays a dead letter.
+
 A subscription keeps all later messages, so a missing one is created only if the topic has a dead
 letter, or if another message will move.
 """
@@ -14,7 +17,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from broker.api.requests import (
     InitialPosition,
@@ -32,6 +35,7 @@ from broker.topic.forwarding.partitions import partition_of
 from broker.topic.forwarding.topic_queues import TopicQueues
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.dead_letter import REDRIVEN_COUNT, REDRIVEN_FROM, DeadLetter, without_dead_letter
@@ -49,6 +53,7 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
+from metadata.levels import RECIPIENTS
 
 PERMITTED_S = 1.0
 """The time after which the permission to publish to a target is checked again."""
@@ -69,7 +74,14 @@ class RedriveLabels:
     topic: str
     partition: int
     to: str
+    recipient: str
+    on_refused: Callable[[RedriveLabels, MagnetarError], None]
     cancelled: bool = False
+    queued_messages: int = 0
+    queued_bytes: int = 0
+
+    def refused(self, error: MagnetarError) -> None:
+        self.on_refused(self, error)
 
     def properties(self, view: EntryView, entry: StoredEntry, index: int) -> dict[str, str]:
         """Return the properties for a redriven message.
@@ -85,6 +97,27 @@ class RedriveLabels:
         return kept | {REDRIVEN_COUNT: str(count + 1), REDRIVEN_FROM: f"{self.topic} {message_id}"}
 
 
+class Destination(NamedTuple):
+    topic: str
+    """A topic or partition, or "" if the message names none."""
+    recipient: str = ""
+
+
+class Sites(Protocol):
+    """The members of `RedriveSites` that `Redrive` uses."""
+
+    @property
+    def is_replicated(self) -> bool: ...
+
+    async def begin(self) -> None: ...
+
+    async def obstacle(self, ordinal: int) -> str: ...
+
+    async def home(self, ordinal: int) -> str: ...
+
+    async def finish(self) -> None: ...
+
+
 class RedriveHost(Protocol):
     """The members of `Topic` that `Redrive` uses."""
 
@@ -93,6 +126,11 @@ class RedriveHost(Protocol):
 
     @property
     def name(self) -> str: ...
+
+    @property
+    def level(self) -> Callable[[], int]: ...
+
+    def redrive_sites(self, request: RedriveRequest, on_wait: Callable[[], None]) -> Sites: ...
 
     def subscription_named(self, name: str) -> Subscription | None: ...
 
@@ -114,6 +152,10 @@ def _has_dead_letter(entry: StoredEntry) -> bool:
         view = view_of(entry)
         return any(DeadLetter.of(view.properties(index)) for index in indexes_of(entry.present))
     return False
+
+
+def _unacknowledged(subscription: Subscription, entry: StoredEntry) -> int:
+    return entry.present & ~subscription.cursor.mask(entry.first_ordinal, entry.count)
 
 
 class Redrive:
@@ -141,24 +183,26 @@ class Redrive:
         self._ended: MagnetarError | None = None
         self._moved = asyncio.Event()
         self._last_move_s = clock.monotonic_s()
+        self._sites = host.redrive_sites(request, self._check_progress)
         self._queued_messages = 0
         self._queued_bytes = 0
         self._chosen = 0
         self._resized: dict[TopicName, bool] = {}
         self._partitions: dict[str, int] = {}
+        self._replicated: dict[TopicName, set[str]] = {}
+        self._existing: dict[TopicName, bool] = {}
         self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
+        self._refusals: dict[Destination, str] = {}
         self._used: set[str] = set()
-        self._labels: dict[str, RedriveLabels] = {}
-        """For each target topic, the object that computes the properties of the redriven
-        messages.
-        """
+        self._labels: dict[Destination, RedriveLabels] = {}
+        """The objects that compute the properties of the redriven messages."""
 
     async def run(self) -> RedriveProgress:
         """Move the dead letters back, and return the final counts.
 
-        Raises InvalidArgument for a bad request, ConsumerBusy if the subscription is in use,
-        ConnectionFailed if no message moved for `stall_timeout_s`, or the error that closed the
-        topic.
+        Raises InvalidArgument for a bad request, ConsumerBusy if the subscription is in use here or
+        at another site, ConnectionFailed if no message moved for `stall_timeout_s`, or the error
+        that closed the topic.
         """
         request = self._request
         if not request.subscription:
@@ -185,6 +229,7 @@ class Redrive:
                 request.subscription,
                 initial_position=InitialPosition.EARLIEST,
                 consumer_name="redrive",
+                replicated=self._sites.is_replicated,
             ),
             lambda _deliveries: None,
             self._end,
@@ -192,9 +237,12 @@ class Redrive:
         try:
             subscription = self._host.subscription_named(request.subscription)
             assert subscription is not None, "the consumer above has just opened it"
+            await self._sites.begin()
+            self._last_move_s = self._clock.monotonic_s()
             await self._scan(subscription)
             await self._wait_for_queues(0)
             self.progress.refused += self._aside
+            await self._sites.finish()
         finally:
             for labels in self._labels.values():
                 labels.cancelled = True
@@ -233,10 +281,14 @@ class Redrive:
         async for entry in self._entries(subscription.cursor.floor):
             if entry.removed:
                 subscription.acknowledge_skipped(entry, entry.removed)
-            if mask := entry.present & ~subscription.cursor.mask(entry.first_ordinal, entry.count):
-                for target, part in (await self._choose(entry, mask)).items():
-                    self._enqueue_to(target, entry, part)
+            if _unacknowledged(subscription, entry):
+                obstacle = await self._sites.obstacle(entry.first_ordinal)
+                mask = _unacknowledged(subscription, entry)  # a peer's progress may have arrived
+                for destination, part in (await self._choose(entry, mask, obstacle)).items():
+                    self._enqueue_to(destination, entry, part)
                 await self._wait_for_queues(MAX_QUEUED_MESSAGES)
+            if self._chosen_all:
+                await self._wait_for_queues(0)  # refused messages make room for others
             if self._chosen_all:
                 return
 
@@ -244,8 +296,13 @@ class Redrive:
     def _chosen_all(self) -> bool:
         return 0 < self._request.max_messages <= self._chosen
 
-    async def _choose(self, entry: StoredEntry, mask: int) -> dict[str, int]:
-        """Return the part of `mask` to move to each target topic, and count the other messages."""
+    async def _choose(
+        self, entry: StoredEntry, mask: int, obstacle: str = ""
+    ) -> dict[Destination, int]:
+        """Return the part of `mask` to move to each destination, and count the other messages.
+
+        If there is an `obstacle`, no message moves.
+        """
         try:
             view = view_of(entry)
             targets = [
@@ -255,67 +312,129 @@ class Redrive:
             self.progress.refused += mask.bit_count()
             self.progress.problem = f"cannot decode entry {entry.position}: {error}"
             return {}
-        masks: dict[str, int] = {}
+        masks: dict[Destination, int] = {}
         for index, target in targets:
             if self._chosen_all:
                 break
-            match target:
-                case None:
-                    self.progress.unwanted += 1
-                case "":
-                    self.progress.without_target += 1
-                case _:
-                    self._chosen += 1
-                    masks[target] = masks.get(target, 0) | 1 << index
+            if target is None:
+                self.progress.unwanted += 1
+            elif not target.topic:
+                self.progress.without_target += 1
+            elif problem := obstacle or await self._obstacle_at(target, entry):
+                self.progress.refused += 1
+                self.progress.problem = problem
+            else:
+                self._chosen += 1
+                masks[target] = masks.get(target, 0) | 1 << index
         return masks
 
-    def _enqueue_to(self, target: str, entry: StoredEntry, mask: int) -> None:
-        size_bytes = len(entry.body)
-        self._queued_messages += mask.bit_count()
-        self._queued_bytes += size_bytes
-        self._used.add(target)
+    async def _obstacle_at(self, destination: Destination, entry: StoredEntry) -> str:
+        if not destination.recipient:
+            return ""
+        if not self._existing[topic := TopicName.parse(destination.topic).base]:
+            return f"topic {topic.full} no longer exists; name another topic with --to"
+        if self._host.level() < RECIPIENTS:
+            return (
+                "a redrive to one subscription needs this release on all servers, and begins ten"
+                " minutes after the last one is upgraded; to publish to all subscriptions of a"
+                " topic, name it with --to"
+            )
+        group = group_of(destination.recipient)
+        is_local = self._sites.is_replicated and group not in await self._replicated_in(topic)
+        if is_local and (home := await self._sites.home(entry.first_ordinal)):
+            return (
+                f"subscription {group!r} of {topic.full} has failed them in cluster {home}, and is"
+                " not replicated to this one; redrive there"
+            )
+        return self._refusals.get(destination, "")
 
-        left = mask
+    async def _replicated_in(self, topic: TopicName) -> set[str]:
+        """Return the names of a topic's replicated subscriptions."""
+        if topic not in self._replicated:
+            stats = await self._host.forward_queues.context.forwarder.stats(topic.full)
+            self._replicated[topic] = {
+                group_of(one.name)
+                for part in stats.partitions or (stats,)
+                for one in part.subscriptions
+                if one.replicated
+            }
+        return self._replicated[topic]
+
+    def _refused(self, labels: RedriveLabels, error: MagnetarError) -> None:
+        """Give up the queued messages of one destination, which stay dead letters."""
+        self._refusals[Destination(labels.to, labels.recipient)] = str(error)
+        self.progress.problem = str(error)
+        self.progress.refused += labels.queued_messages
+        self._chosen -= labels.queued_messages
+        self._count_queued(labels, -labels.queued_messages, -labels.queued_bytes)
+        labels.cancelled = True
+        self._last_move_s = self._clock.monotonic_s()
+        self._moved.set()
+
+    def _count_queued(self, labels: RedriveLabels, messages: int, size_bytes: int) -> None:
+        labels.queued_messages += messages
+        labels.queued_bytes += size_bytes
+        self._queued_messages += messages
+        self._queued_bytes += size_bytes
+
+    def _enqueue_to(self, destination: Destination, entry: StoredEntry, mask: int) -> None:
+        target, size_bytes, left = destination.topic, len(entry.body), mask
+        if destination not in self._labels:
+            topic = TopicName.parse(self._host.name)
+            self._labels[destination] = RedriveLabels(
+                topic.full, topic.partition, *destination, self._refused
+            )
+        labels = self._labels[destination]
+        if labels.cancelled:  # refused while the entry's other messages were examined
+            self.progress.refused += mask.bit_count()
+            self._chosen -= mask.bit_count()
+            return
+        self._count_queued(labels, mask.bit_count(), size_bytes)
+        self._used.add(target)
 
         def settled(mask: int) -> None:
             nonlocal left
             left &= ~mask
             messages = mask.bit_count()
-            self._queued_messages -= messages
-            if not left:
-                self._queued_bytes -= size_bytes
+            self._count_queued(labels, -messages, 0 if left else -size_bytes)
             progress = self.progress
             progress.moved += messages
             progress.targets[target] = progress.targets.get(target, 0) + messages
             self._last_move_s = self._clock.monotonic_s()
             self._moved.set()
 
-        labels = self._labels.get(target)
-        if labels is None:
-            topic = TopicName.parse(self._host.name)
-            labels = self._labels[target] = RedriveLabels(topic.full, topic.partition, target)
         self._host.forward_queues.queue(self._request.subscription, target).enqueue(
             entry, mask, labels, settled
         )
 
-    async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> str | None:
-        """Return the topic or partition to which a message is redriven.
-
-        Return an empty string if the message has no target, and None if the filter rejects the
-        message.
-        """
+    async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> Destination | None:
+        """Return where a message is redriven to, or None if the filter rejects it."""
         wanted = self._request.filter
         if wanted is not None and not wanted.wants(view, index):
             return None
-        to = self._request.to
-        if not to:
-            letter = DeadLetter.of(view.properties(index))
-            to = "" if letter is None else letter.topic
+        to, recipient = self._request.to, ""
+        if not to and (letter := DeadLetter.of(view.properties(index))) and letter.subscription:
+            to, recipient = letter.topic, letter.subscription
+            if letter.member:
+                recipient += SEPARATOR + letter.member
         try:
             name = TopicName.parse(to)
         except InvalidTopicName:
-            return ""
+            return Destination("")
         await self._check_permission(to)  # the target may come from an untrusted message
+        if recipient and not await self._exists(name.base):
+            return Destination(name.full, recipient)  # a lookup of its partitions would create it
+        return Destination(await self._partition_for(name, view, entry, index), recipient)
+
+    async def _exists(self, topic: TopicName) -> bool:
+        if topic not in self._existing:
+            forwarder = self._host.forward_queues.context.forwarder
+            self._existing[topic] = await forwarder.exists(topic.full)
+        return self._existing[topic]
+
+    async def _partition_for(
+        self, name: TopicName, view: EntryView, entry: StoredEntry, index: int
+    ) -> str:
         if name.partition >= 0:
             if self._request.to or not await self._keys_moved(name):
                 return name.full
@@ -363,9 +482,7 @@ class Redrive:
         while self._queued_messages - self._aside > limit or (
             limit and self._queued_bytes > MAX_QUEUED_BYTES and self._queued_messages > self._aside
         ):
-            self._report_progress()
-            if self._ended is not None:
-                raise self._ended
+            self._check_progress()
             left_s = self._last_move_s + self._request.stall_timeout_s - self._clock.monotonic_s()
             if left_s <= 0:
                 raise ConnectionFailed(
@@ -380,6 +497,11 @@ class Redrive:
                 if queue.waiting_messages:
                     await self._check_permission(queue.target)
         self._report_progress()
+
+    def _check_progress(self) -> None:
+        self._report_progress()
+        if self._ended is not None:
+            raise self._ended
 
     def _report_progress(self) -> None:
         problems = [queue.problem or queue.problem_aside for queue in self._queues()]

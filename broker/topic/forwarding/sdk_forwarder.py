@@ -17,6 +17,7 @@ from broker.api.requests import SYSTEM, Principal, RedriveProgress, RedriveReque
 from broker.settings import ForwarderLimits
 from broker.topic.forwarding.port import ForwardProducer
 from broker.topic.rates.byte_budget import ByteBudget
+from magnetar.admin.topic_values import TopicStats
 from magnetar.authentication import Authentication
 from magnetar.client import Client
 from magnetar.concurrency.timeouts import timeout_after
@@ -26,7 +27,9 @@ from magnetar.errors import (
     ConsumerBusy,
     MagnetarError,
     ResourceExists,
+    ResourceNotFound,
     SubscriptionNotFound,
+    TopicNotFound,
 )
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
@@ -75,6 +78,16 @@ class SdkForwarder:
 
     async def partitions(self, topic: str) -> int:
         return await self._shared_client().partitions_of(topic)
+
+    async def exists(self, topic: str) -> bool:
+        try:
+            await self._shared_client().admin.topics.get(topic)
+        except (TopicNotFound, ResourceNotFound):
+            return False
+        return True
+
+    async def stats(self, topic: str) -> TopicStats:
+        return await self._shared_client().admin.topics.stats(topic)
 
     async def ensure_subscription(self, topic: str, subscription: str) -> None:
         log = await self._log_of(topic)

@@ -16,6 +16,7 @@ from broker.topic.forwarding.forward_queue import (
     QueueHost,
 )
 from broker.topic.forwarding.partitions import PartitionRoutes
+from broker.topic.state.state_records import ForwardPlanned
 
 
 class QueuesHost(Protocol):
@@ -26,6 +27,9 @@ class QueuesHost(Protocol):
 
     def queue_hosts(self) -> Mapping[str, QueueHost]:
         """Return the topic's subscriptions by name."""
+
+    def forwarded(self, plan: ForwardPlanned) -> None:
+        """Handle a batch that its target has stored, before the originals are acknowledged."""
 
 
 class TopicQueues:
@@ -58,6 +62,7 @@ class TopicQueues:
         queue = queues.get(target)
         if queue is None:
             queue = queues[target] = ForwardQueue(host, target, self._entries, context)
+            queue.on_stored = self._host.forwarded
             if self._closed:
                 queue.close()
         if on_failure is not None:

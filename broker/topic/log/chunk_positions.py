@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final, Protocol
 
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.transaction_state import Ranges
 from ledger.position import Position
 from magnetar.entry import parse_prefix
 from magnetar.entry.chunks import Chunk, chunk_of
@@ -36,11 +37,18 @@ async def first_chunk(entry: StoredEntry, log: SearchableLog) -> StoredEntry:
     return entry
 
 
-async def last_complete(entry: StoredEntry | None, log: SearchableLog) -> StoredEntry | None:
-    """Return the newest entry up to this one that ends a message, so that a reader gets it."""
+async def last_complete(
+    entry: StoredEntry | None, log: SearchableLog, hidden: Ranges
+) -> StoredEntry | None:
+    """Return the newest entry up to this one that ends a message, so that a reader gets it.
+
+    `hidden` has the ordinals of the messages that no reader gets.
+    """
     for _ in range(MAX_STEPS):
         if entry is None or (
-            entry.present and ((chunk := chunk_in(entry)) is None or chunk.is_last)
+            entry.present
+            and entry.first_ordinal not in hidden
+            and ((chunk := chunk_in(entry)) is None or chunk.is_last)
         ):
             break
         entry = await _previous(entry, log)

@@ -29,6 +29,7 @@ from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
 from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
+from broker.topic.state.recipients import Recipients
 from broker.topic.state.replication_state import Copied
 from broker.topic.state.transaction_state import TransactionState
 from ledger.log_entry import LogEntry
@@ -66,6 +67,8 @@ from metadata.layouts import Marks
 
 OnStored = Callable[[StoredEntry | MagnetarError], None]
 
+_INDEXED_FLAGS = Flag.PRIORITIES | Flag.PROVENANCE
+
 NEAR_END_ENTRIES = 4
 """How many entries before the end of a ledger a binary search makes its first probe.
 
@@ -94,8 +97,8 @@ class TopicLog:
         self.load_id = f"{self.epoch}.{clock.wall_ms():x}"
         """Differs for each load of the topic. The epoch alone goes back in a restore."""
         self.pending_entries = 0
-        self._prioritized: dict[int, EntryHeader] = {}
-        """The headers of the pending entries that have priorities, by first ordinal."""
+        self._indexed: dict[int, EntryHeader] = {}
+        """The headers of the pending entries that may have priorities or a recipient."""
         self.next_ordinal = 0
         self.end_ordinal = 0
         self.append_time_ms = 0
@@ -113,6 +116,9 @@ class TopicLog:
         self.offsets = OffsetState()
         self.transactions = TransactionState()
         self.priorities = PriorityIndex()
+        self.recipients = Recipients()
+        self.on_addressed: Callable[[StoredEntry, str], None] | None = None
+        """Called with each confirmed entry that has a recipient, before dispatch can read it."""
         self.on_restored_hole: Callable[[Hole], Awaitable[None]] | None = None
         """Called before a reader learns that a ledger from before a restore is missing."""
         self.on_entry: Callable[[StoredEntry], None] | None = None
@@ -134,11 +140,14 @@ class TopicLog:
 
     @property
     def visible_end(self) -> int:
-        """The ordinal after the last message that consumers get."""
-        aborted, end = self.transactions.aborted, self.stable_ordinal
-        while (earlier := aborted.last_outside(self.gaps.end_before(end) - 1) + 1) < end:
-            end = earlier
-        return end
+        """The ordinal after the last message that all consumers get."""
+        aborted, addressed = self.transactions.aborted, self.recipients.addressed
+        end = self.stable_ordinal
+        while True:
+            last = addressed.last_outside(aborted.last_outside(self.gaps.end_before(end) - 1))
+            if last + 1 >= end:
+                return end
+            end = last + 1
 
     @property
     def gaps(self) -> Gaps:
@@ -232,6 +241,7 @@ class TopicLog:
         mark: ScheduleMark | None = None,
         copied: Copied | None = None,
         origin_time_ms: int = 0,
+        header: EntryHeader | None = None,
     ) -> None:
         """Append one batch. The `on_stored` callbacks are called in the order of the appends.
 
@@ -240,14 +250,15 @@ class TopicLog:
 
         For a batch replicated from another cluster, `copied` identifies its origin.
         `origin_time_ms`, if known, becomes the batch's append time. A seek by time then selects the
-        same messages in every cluster (G10).
+        same messages in every cluster (G10). A batch that may have a recipient needs its `header`.
 
         Append times never decrease, even if the clock goes back or a new owner's clock is behind.
         """
         now_ms = self._clock.wall_ms()
         time_ms = origin_time_ms if 0 < origin_time_ms < now_ms else now_ms
         time_ms = max(self.append_time_ms, time_ms)
-        header = None if batch[VERSION_AT] == FORMAT_VERSION else parse_header(batch)
+        if header is None and batch[VERSION_AT] != FORMAT_VERSION:
+            header = parse_header(batch)
         origin, number = copied or (None, -1)
         prefix = encode_prefix(Prefix(self.epoch, time_ms, self.next_ordinal, number, origin, mark))
 
@@ -269,8 +280,8 @@ class TopicLog:
         self.append_time_ms = self.managed.last_append_ms = time_ms
         prefix = prefix or encode_plain_prefix(self.epoch, time_ms, self.next_ordinal)
         self.offsets.appended(entry.body, time_ms, header)
-        if header is not None and header.flags & Flag.PRIORITIES:
-            self._prioritized[self.next_ordinal] = header
+        if header is not None and header.flags & _INDEXED_FLAGS:
+            self._indexed[self.next_ordinal] = header
         entry.body = prefix + entry.body
         entry.append_time_ms = time_ms
         entry.first_ordinal = self.next_ordinal
@@ -308,16 +319,22 @@ class TopicLog:
         assert pending[0].first_ordinal == self.end_ordinal, "receipts follow the order of the log"
         self.end_ordinal = pending[-1].first_ordinal + pending[-1].count
         self.index.stored_all(ledger_id, entries, size_bytes)
-        if self._prioritized:
+        if self._indexed:
             for entry in entries:
-                if (header := self._prioritized.pop(entry.first_ordinal, None)) is not None:
-                    batch = parse_prefix(entry.body)[1]
-                    self.priorities.stored(ledger_id, entry.entry_id, batch, header)
+                if (header := self._indexed.pop(entry.first_ordinal, None)) is not None:
+                    self._index(entry, header)
         self._cache.put_all(entries)
         if self.on_entry is not None:
             for entry in entries:
                 self.on_entry(entry)
         return entries
+
+    def _index(self, entry: StoredEntry, header: EntryHeader) -> None:
+        batch = parse_prefix(entry.body)[1]
+        self.priorities.stored(entry.ledger_id, entry.entry_id, batch, header)
+        recipient = self.recipients.stored(entry.first_ordinal, batch, header)
+        if recipient and self.on_addressed is not None:
+            self.on_addressed(entry, recipient)
 
     def evict_from_cache(self) -> None:
         for info in self.managed.record.ledgers:
@@ -628,6 +645,8 @@ class TopicLog:
         self.index.forget(info.ledger_id for info in ledgers)
         first = self.index.first_ordinal_of(ledgers[0].ledger_id) if ledgers else None
         self.transactions.forget_below(first or 0)
+        if self.recipients.addressed:
+            self.recipients.forget_below(self.deleted_below)
         self.forget_priorities()
         if self.offsets.is_indexed and self.compacted_run is None:
             self.offsets.forget_marks(first or 0)

@@ -57,7 +57,8 @@ class PublishingHost(Protocol):
     def may_send_dead_letters(self, producer_name: str) -> bool:
         """Return whether `storing` must see this producer's batches."""
 
-    def storing(self, producer_name: str, batch: Buffer) -> None: ...
+    def storing(self, producer_name: str, batch: Buffer) -> MagnetarError | None:
+        """Look at a batch that is about to be appended. Return an error to refuse it."""
 
     def messages_stored(self) -> None:
         """Wake the subscriptions."""

@@ -8,7 +8,7 @@ receiving side on the right::
     cursors ─▶ cursor_changes ──┘     (a link)         └─▶ shared_subscriptions ─▶ cursors
 
 A message's *origin* is the topic, in some cluster, to which it was first published. Its *origin id*
-identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G17 refer to
+identifies it in every cluster (see `broker.topic.state.origin_map`). The labels G1 to G19 refer to
 rules in docs/protocol.md.
 
 Modules, in reading order:
@@ -28,6 +28,8 @@ Modules, in reading order:
 - `schema_versions`: gives replicated batches the schema versions of the receiving cluster.
 - `selection`: chooses the messages to send
 - `cursor_changes`: finds the acknowledgements to send
+- `withholding`: delays the acknowledgement of a dead-lettered or redriven message for its copy
+- `redrive_sites`: keeps two sites from redriving the same dead letters
 - `receiver`: stores the messages that peers send
 - `shared_subscriptions`: applies the subscription updates that peers send
 - `value_replicator`: decides when a compacted topic's values are compared with a peer

@@ -19,6 +19,7 @@ from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_m
 from broker.topic.state.origin_map import Run
 from broker.topic.state.replication_records import SubscriptionShared
 from broker.topic.state.replication_state import Watermarks
+from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.subscription import Subscription
 from magnetar.admin.topic_values import SubscriptionLag
 from magnetar.wire import broker_pb2 as pb
@@ -29,6 +30,9 @@ MAX_SAMPLES: Final = 256
 
 At this limit, new acknowledgements share the newest timestamp.
 """
+
+LOCAL_DEAD_LETTERS: Final = "the dead-letter topic"
+"""How the status text begins while a peer keeps messages whose dead letters it does not get."""
 
 OnConfirmed = Callable[[], None]
 
@@ -42,6 +46,12 @@ class _PeerView:
     """The acknowledgements sent on the current link, or None before its first update."""
     confirmed: Cursor = field(default_factory=Cursor)
     known: bool = False
+    left_out: Ranges = field(default_factory=Ranges)
+    """The withheld acknowledgements that `sent` has passed, until the peer has confirmed them."""
+    released: Ranges = field(default_factory=Ranges)
+    """The part of `left_out` that was sent on the current link."""
+    releases: int = -1
+    withholds: bool = False
     failures: set[tuple[int, int, int]] = field(default_factory=set)
     failures_version: int = -1
     samples: deque[tuple[int, float]] = field(default_factory=deque)
@@ -65,8 +75,13 @@ class _PeerView:
             self.samples.popleft()
         return now_s - self.samples[0][1] if self.samples else 0.0
 
-    def confirm(self, floor: int, chunks: list[tuple[int, int]]) -> None:
+    def confirm(
+        self, floor: int, chunks: list[tuple[int, int]], released: list[tuple[int, int]]
+    ) -> None:
         self.known = True
+        for first, end in released:
+            self.left_out.remove(first, end)
+            self.released.remove(first, end)
         self.confirmed.advance(floor)
         self.confirmed.add_chunks(chunks)
 
@@ -77,6 +92,7 @@ class CursorChanges:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._origins = replica.state.log
+        self._withheld = replica.state.withheld
         self._views: dict[str, _PeerView] = {}
         self.ignored = False
         """Whether the peer ignores subscription changes from this cluster."""
@@ -86,7 +102,9 @@ class CursorChanges:
     def reset(self) -> None:
         """Forget what was sent, so that a new link sends everything again."""
         self._views = {
-            name: _PeerView(view.generation, confirmed=view.confirmed, known=view.known)
+            name: _PeerView(
+                view.generation, confirmed=view.confirmed, known=view.known, left_out=view.left_out
+            )
             for name, view in self._views.items()
         }
 
@@ -111,7 +129,13 @@ class CursorChanges:
         )
 
     def confirmed_floors(self) -> list[int]:
-        return [view.confirmed.floor for _, one, view in self._all() if one is not None]
+        return [
+            min(view.confirmed.floor, view.left_out.first)
+            if view.left_out
+            else view.confirmed.floor
+            for _, one, view in self._all()
+            if one is not None
+        ]
 
     @property
     def problem(self) -> str:
@@ -125,6 +149,13 @@ class CursorChanges:
                 "the offsets of consumer groups are not replicated, because that needs release 0.4"
                 " on all brokers of the peer"
             )
+        for shared, _, _ in self._all() if self._withheld else ():
+            for target, messages in self._withheld.local_targets(shared.name).items():
+                return (
+                    f"{LOCAL_DEAD_LETTERS} {target} is not replicated, so {messages:,} messages"
+                    f" stay in the peer's backlog of subscription {shared.name!r}; set"
+                    " replication_clusters for that topic, or redrive its dead letters"
+                )
         return next(
             (
                 f"the backlog of {_described(one)} is beyond the limit of origin runs"
@@ -153,6 +184,9 @@ class CursorChanges:
     def _lag(self, subscription: SharedCursor, view: _PeerView) -> SubscriptionLag:
         log, floor = self._replica.log, view.confirmed.floor
         size, confirmed = _size(subscription.cursor, log.gaps), _size(view.confirmed, log.gaps)
+        if view.left_out:
+            local = sum(self._withheld.local_targets(subscription.name).values())
+            confirmed = max(confirmed - max(view.left_out.count(0, log.end_ordinal) - local, 0), 0)
         behind = log.messages_between(floor, log.end_ordinal)
         pending = max(size - confirmed, 0 if view.known else 1)
         return SubscriptionLag(
@@ -192,13 +226,39 @@ class CursorChanges:
             before, floor = sent.floor, min(cursor.floor, below)
             chunks = [*_new_chunks(cursor, sent, below)]
             self._add_acknowledged(update, shared, first=before, floor=floor, chunks=chunks)
+            released = self._add_released(update, shared, view)
+            update.withholds = shared.name in self._withheld and self._withheld.is_waiting(
+                shared.name
+            )
+            is_new |= update.withholds != view.withholds
+            view.withholds = update.withholds
             sent.advance(floor)
             sent.add_chunks(chunks)
             if isinstance(subscription, Subscription):
                 update.type = pb.SubscriptionType.ValueType(subscription.kind)
                 update.failed.extend(self._failures(subscription, view, below))
-            if is_new or floor > before or chunks or update.failed:
-                yield update, partial(view.confirm, floor, chunks)
+            if is_new or floor > before or chunks or update.failed or released:
+                yield update, partial(view.confirm, floor, chunks, released)
+
+    def _add_released(
+        self, update: pb.SubscriptionUpdate, shared: SubscriptionShared, view: _PeerView
+    ) -> list[tuple[int, int]]:
+        """Add and return the acknowledgements that were left out and are no longer withheld."""
+        if not view.left_out or view.releases == self._withheld.releases:
+            return []
+        view.releases = self._withheld.releases
+        released = [
+            free
+            for left_out in view.left_out.between()
+            for unsent in view.released.outside(*left_out)
+            for free in self._withheld.between(shared.name, *unsent).outside(*unsent)
+        ]
+        skipped = Watermarks(shared.skipped)
+        for first, end in released:
+            view.released.add(first, end)
+            for run in self._origins.between(first, end):
+                self._add(update, skipped, run)
+        return released
 
     def _add_seek(
         self, update: pb.SubscriptionUpdate, shared: SubscriptionShared, subscription: SharedCursor
@@ -247,7 +307,27 @@ class CursorChanges:
         count = max(count, self._replica.state.dropped_below.get(update.name, 0) - run.first)
         if mask >> count if mask else count < run.length:
             rest = run.within(run.first + count, run.end)
-            update.acknowledged.append(self._replica.span_of(rest, mask >> count))
+            if update.name in self._withheld:
+                update.acknowledged.extend(self._without_withheld(update.name, rest, mask >> count))
+            else:
+                update.acknowledged.append(self._replica.span_of(rest, mask >> count))
+
+    def _without_withheld(self, name: str, run: Run, mask: int) -> Iterator[pb.Span]:
+        """Yield the spans of acknowledgements that peers may get, and note the others (G18)."""
+        withheld, left_out = (
+            self._withheld.between(name, run.first, run.end),
+            self._views[name].left_out,
+        )
+        if mask:
+            held = withheld.mask(run.first, run.length) & mask
+            left_out.add_mask(run.first, held)
+            if mask != held:
+                yield self._replica.span_of(run, mask ^ held)
+            return
+        for first, end in withheld.between():
+            left_out.add(first, end)
+        for first, end in withheld.outside(run.first, run.end):
+            yield self._replica.span_of(run.within(first, end))
 
     def _range(self, first: int, end: int) -> Iterator[pb.Span]:
         return map(self._replica.span_of, self._origins.between(first, end))

@@ -33,7 +33,7 @@ from broker.topic.state.replication_state import DUE, Copied
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import Origin, SchedulePlace, check, parse_header
+from magnetar.entry import Flag, Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import received_bytes
@@ -81,6 +81,9 @@ class _Inbound(NamedTuple):
     ended: asyncio.Event
     is_listed: bool
     accepts_groups: bool
+    obeys_recipients: bool
+    withholds: dict[str, bool]
+    """For each subscription that the link has named, whether acknowledgements are due (G18)."""
 
 
 class Receiver:
@@ -112,7 +115,13 @@ class Receiver:
         self._topic.refuse_if_closing()
         if sender in self.links:
             self.links[sender].ended.set()
-        inbound = _Inbound(asyncio.Event(), replica.lists(sender), replica.accepts_groups)
+        inbound = _Inbound(
+            asyncio.Event(),
+            replica.lists(sender),
+            replica.accepts_groups,
+            replica.obeys_recipients,
+            {},
+        )
         self.links[sender] = inbound
         self._follow_suppliers()
         received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
@@ -125,6 +134,7 @@ class Receiver:
             accepts_groups=inbound.accepts_groups,
             describes_delayed=True,
             accepts_parts=True,
+            obeys_recipients=inbound.obeys_recipients,
         )
         try:
             if reply.HasField("holdings"):
@@ -153,13 +163,15 @@ class Receiver:
         """Close the links of peers that were added to or removed from `replication_clusters`.
 
         That policy decides whether a peer's subscription updates are accepted, so the peer must
-        start again on a new link. So must all peers once this cluster accepts consumer groups.
+        start again on a new link. So must all peers once this cluster accepts consumer groups,
+        or obeys the recipients of redriven messages.
         """
         self._follow_suppliers()
         for sender, inbound in self.links.items():
             if (
                 inbound.is_listed != self._replica.lists(sender)
                 or inbound.accepts_groups != self._replica.accepts_groups
+                or inbound.obeys_recipients != self._replica.obeys_recipients
             ):
                 inbound.ended.set()
 
@@ -229,6 +241,10 @@ class Receiver:
             self._note_arriving(frame.copies)
             for update in frame.subscriptions:
                 await self._subscriptions.apply(update)
+                if update.deleted:
+                    inbound.withholds.pop(update.name, None)
+                else:
+                    inbound.withholds[update.name] = update.withholds
             for copy in frame.copies:
                 if copy.HasField("moved"):
                     await self._move(copy, ids_went_back=frame.ids_went_back)
@@ -298,11 +314,18 @@ class Receiver:
             self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
             self._records += 1
         else:
+            if header.flags & Flag.PROVENANCE:
+                self._topic.notice_dead_letters(header.producer_name, batch)
             policies = self._topic.policies
             if policies.message_ttl_ms > 0 or policies.backlog_quota_age_ms != UNLIMITED:
                 time_ms = 0  # an outage or a wrong clock must not make copies expire on arrival
             self._topic.log.append(
-                batch, header.count, self._entry_stored, copied=copied, origin_time_ms=time_ms
+                batch,
+                header.count,
+                self._entry_stored,
+                copied=copied,
+                origin_time_ms=time_ms,
+                header=header,
             )
             self._entries += 1
         self.traffic.count(header.count, len(batch))

@@ -35,10 +35,11 @@ from broker.topic.subscriptions.subscription import Subscription
 from ledger.position import Position
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
+from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
-from metadata.levels import REPLICATED_GROUPS, REPLICATED_VALUES
+from metadata.levels import RECIPIENTS, REPLICATED_GROUPS, REPLICATED_VALUES
 from metadata.partitioned_topics import AnyTopicRecord
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
@@ -109,7 +110,12 @@ class ReplicatedTopic(Protocol):
     @property
     def is_draining(self) -> bool: ...
 
+    @property
+    def has_dead_letters(self) -> bool: ...
+
     def refuse_if_closing(self) -> None: ...
+
+    def notice_dead_letters(self, producer_name: str, batch: Buffer) -> None: ...
 
     async def expect_copy(self, producer_name: str) -> None: ...
 
@@ -215,6 +221,11 @@ class Replica:
     def accepts_groups(self) -> bool:
         """Whether all brokers of this cluster can read the cursors of consumer groups."""
         return self.site.level() >= REPLICATED_GROUPS
+
+    @property
+    def obeys_recipients(self) -> bool:
+        """Whether all brokers of this cluster give a redriven message only to its recipient."""
+        return self.site.level() >= RECIPIENTS
 
     def cursor_named(self, name: str) -> SharedCursor | None:
         """Return the subscription or the group's cursor that peers know by this name."""

@@ -116,6 +116,8 @@ class Replicator:
         """
         self._has_missed = False
         self._has_checked_ledgers = False
+        self.ignores_recipients = False
+        """Whether the peer, when last seen, would give a redriven message to all subscriptions."""
         self.removed_at_peer_ms = 0
         """When the peer last reported that it has deleted this draining partition, or 0."""
         self._task = asyncio.get_running_loop().create_task(
@@ -194,6 +196,7 @@ class Replicator:
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
             self.changes.accepts_groups = reply.accepts_groups
+            self.ignores_recipients = not reply.obeys_recipients
             self.sender = Sender(
                 replica, self._route, link, self._selection, self.changes, self._confirmed
             )

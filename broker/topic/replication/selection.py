@@ -28,7 +28,6 @@ from broker.topic.state.origin_map import (
 from broker.topic.state.replication_records import OriginsForgotten, PeerCursor
 from broker.topic.state.replication_state import DUE, VALUE, Copied, Watermarks, fired_keys
 from ledger.position import Position
-from magnetar import dead_letter
 from magnetar.cluster_names import CLUSTERS_PROPERTY
 from magnetar.entry import (
     EntryHeader,
@@ -282,21 +281,16 @@ def withheld(entry: StoredEntry, peer: str) -> int:
 
 
 def _withheld(batch: Buffer, header: EntryHeader, peer: str) -> int:
-    """Return a bitmask of the messages in a batch that must not be sent to `peer`.
-
-    Dead letters are withheld, and so are messages that are restricted to other clusters.
-    """
+    """Return a bitmask of the messages in a batch that are restricted to other clusters."""
     if not header.properties_bytes:
         return 0
     start = header.columns_start + header.columns_bytes
-    by_broker = header.flags & Flag.PROVENANCE
-    if not by_broker and _CLUSTERS_KEY not in bytes(batch[start : start + header.properties_bytes]):
+    if _CLUSTERS_KEY not in bytes(batch[start : start + header.properties_bytes]):
         return 0
     view, mask = EntryView(batch, verify=False), 0
     for index in range(header.count):
-        properties = view.properties(index)
-        chosen = properties.get(CLUSTERS_PROPERTY, peer).replace(",", " ").split()
-        if peer not in chosen or (by_broker and dead_letter.TOPIC in properties):
+        chosen = view.properties(index).get(CLUSTERS_PROPERTY, peer).replace(",", " ").split()
+        if peer not in chosen:
             mask |= 1 << index
     return mask
 

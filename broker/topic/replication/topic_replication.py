@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from typing import Final
@@ -14,6 +15,7 @@ from broker.topic.replication.link import ReplicationLink
 from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
 from broker.topic.replication.paced_link import JoiningLink
 from broker.topic.replication.receiver import Receiver
+from broker.topic.replication.redrive_sites import RedriveSites
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.replicator import Replicator
 from broker.topic.replication.routes import Route, routes_of
@@ -25,19 +27,23 @@ from broker.topic.replication.withdrawn_ids import (
     withdraw_at_load,
     withdraw_missing,
 )
-from broker.topic.state.origin_map import Run, key_after
+from broker.topic.replication.withholding import ReadStats, Withholding
+from broker.topic.state.origin_map import Run, cluster_of, key_after
 from broker.topic.state.replication_records import (
     TRUNCATED,
+    DeadLettersShared,
     LedgerOffset,
     PeerCursor,
     Progress,
     Received,
 )
+from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.traffic import TrafficCounter
 from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
+from magnetar.dead_letter import REDRIVE
 from magnetar.entry import SchedulePlace, parse_prefix
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
 from magnetar.wire import broker_pb2 as pb
@@ -54,7 +60,7 @@ _log = logging.getLogger(__name__)
 
 
 class TopicReplication:
-    def __init__(self, replica: Replica) -> None:
+    def __init__(self, replica: Replica, read_stats: ReadStats) -> None:
         self._replica = replica
         self._topic = replica.topic
         self._state = replica.state
@@ -62,6 +68,9 @@ class TopicReplication:
         self.subscriptions = SharedSubscriptions(replica)
         self.receiver = Receiver(replica, self.subscriptions)
         self._replicators: dict[Route, Replicator] = {}
+        self._withholding = Withholding(
+            replica, read_stats, self._has_link, self._send_acknowledgements_soon
+        )
         self._starting: asyncio.Task[None] | None = None
         self._collecting: asyncio.TimerHandle | None = None
         self._problem = "replication is starting"
@@ -86,6 +95,31 @@ class TopicReplication:
         """Whether the consumer groups that commit here are to be replicated."""
         is_wanted = self._topic.policies.replicate_subscriptions and self._replicators
         return bool(is_wanted) and self._replica.accepts_groups
+
+    def _has_link(self) -> bool:
+        return any(one.sender is not None for one in self._replicators.values())
+
+    def is_from_peer(self, entry: StoredEntry) -> bool:
+        """Return whether an entry was first stored in another cluster."""
+        origin = parse_prefix(entry.body)[0].origin
+        own_name = self._replica.site.peers.own_name
+        return origin is not None and cluster_of(origin.cluster_id) != own_name
+
+    def is_heard_by(self, peer: str) -> bool:
+        """Return whether a peer accepts this cluster's subscription updates."""
+        return any(
+            route.peer == peer and not one.changes.ignored
+            for route, one in self._replicators.items()
+        )
+
+    def peers_without_recipients(self) -> list[str]:
+        """Return the peers that are known to give a redriven message to all subscriptions."""
+        return [route.peer for route, one in self._replicators.items() if one.ignores_recipients]
+
+    def redrive_sites(
+        self, subscription: str, patience_s: float, on_wait: Callable[[], None]
+    ) -> RedriveSites:
+        return RedriveSites(self, self._replica, subscription, patience_s, on_wait)
 
     def traffic_counters(self) -> list[TrafficCounter]:
         """Return the counter of incoming replication traffic, then each peer's outgoing counter."""
@@ -170,6 +204,8 @@ class TopicReplication:
         for route in [route for route in self._replicators if route not in routes]:
             self._replicators.pop(route).stop()
         self._close_ring(routes)
+        if self._topic.has_dead_letters and not self._state.shares_dead_letters:
+            self._share_dead_letters()
         for cursor in list(self._state.cursors.values()):
             if cursor.active and all(route.peer != cursor.cluster for route in routes):
                 self._replica.record(replace(cursor, active=False))
@@ -181,6 +217,20 @@ class TopicReplication:
                 )
         for subscription in self._replica.ledger.subscriptions.values():
             self.subscribed(subscription, requested=False)
+        self._withholding.resume()
+
+    def _share_dead_letters(self) -> None:
+        """At a load, go back to the dead letters that release 0.6 has passed without sending."""
+        keeper = self._replica.ledger.subscriptions.get(REDRIVE)
+        for cursor in () if self._replicators else [*self._state.cursors.values()]:
+            first = max(
+                keeper.cursor.floor if keeper else 0, cursor.check.start if cursor.check else 0
+            )
+            if cursor.active and first < cursor.confirmed.ordinal:
+                self._replica.record(
+                    replace(cursor, confirmed=cursor.confirmed._replace(ordinal=first))
+                )
+        self._replica.record(DeadLettersShared())
 
     def _close_ring(self, routes: list[Route]) -> None:
         """Give the cursor of an unlisted cluster to the cluster that follows it in the ring.
@@ -242,6 +292,7 @@ class TopicReplication:
                 pending.cancel()
         for replicator in self._replicators.values():
             replicator.stop()
+        self._withholding.close()
         self.receiver.close()
 
     # --- events of the topic
@@ -276,13 +327,19 @@ class TopicReplication:
                 replicator.sender.marks_changed()
 
     def subscribed(self, subscription: Subscription, *, requested: bool) -> None:
-        if requested or (self._topic.policies.replicate_subscriptions and self._replicators):
+        is_wanted = self._topic.policies.replicate_subscriptions or subscription.name == REDRIVE
+        if requested or (is_wanted and self._replicators):
             self.subscriptions.share(subscription)
             self.acknowledged(subscription)
 
     def acknowledged(self, subscription: Subscription) -> None:
         if subscription.name in self.subscriptions:
             self._send_acknowledgements_soon()
+
+    def forwarded(self, plan: ForwardPlanned) -> None:
+        """Withhold the coming acknowledgements of messages that were copied to a topic (G18)."""
+        if plan.name in self.subscriptions and self.routes and self._replica.is_listed:
+            self._withholding.add(plan.name, plan.target, plan.parts)
 
     def _group_changed(self) -> None:
         self._replica.site.on_group_change()

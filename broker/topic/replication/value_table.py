@@ -147,7 +147,7 @@ class ValueTable:
 
     def values_in(self, entry: StoredEntry) -> Iterator[tuple[bytes, Value]]:
         """Yield the key hashes and values of an entry's messages that are in the table's range."""
-        if not entry.present:
+        if not entry.present or entry.first_ordinal in self._replica.log.recipients.addressed:
             return
         prefix, state = parse_prefix(entry.body)[0], self._replica.state
         origin, ledger_id, number, more = self._replica.origin, 0, entry.first_ordinal, 0

@@ -14,6 +14,7 @@ from broker.topic.state import (
     encrypted_batches,
     offset_records,
     priority_index,
+    recipients,
     replication_records,
     state_records,
     transaction_records,
@@ -29,6 +30,7 @@ _CORE = (
     offset_records.FORMAT,
     transaction_records.FORMAT,
     priority_index.FORMAT,
+    recipients.FORMAT,
     encrypted_batches.FORMAT,
 )
 

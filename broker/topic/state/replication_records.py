@@ -263,6 +263,30 @@ class ScheduleCompared:
     restored_below: int
 
 
+@dataclass(frozen=True, slots=True)
+class AcknowledgementsWithheld:
+    """A record of acknowledged ordinals whose copies in the topic `target` no peer has yet (G18).
+
+    With `is_released`, it ends that state. It needs level `REPLICATED_DEAD_LETTERS`.
+    """
+
+    name: str
+    target: str
+    ranges: tuple[tuple[int, int], ...]
+    is_released: bool = False
+
+    def released(self) -> AcknowledgementsWithheld:
+        return replace(self, is_released=True)
+
+
+@dataclass(frozen=True, slots=True)
+class DeadLettersShared:
+    """A record that the topic has dead letters, none of which the peers' cursors have left out.
+
+    It needs level `REPLICATED_DEAD_LETTERS`.
+    """
+
+
 ReplicationRecord = (
     RunsAdded
     | Received
@@ -277,6 +301,8 @@ ReplicationRecord = (
     | GroupAdvanced
     | IdsCancelled
     | ScheduleCompared
+    | AcknowledgementsWithheld
+    | DeadLettersShared
 )
 
 
@@ -297,6 +323,8 @@ class _Kind(IntEnum):
     GROUP_ADVANCED = 61
     IDS_CANCELLED = 110
     SCHEDULE_COMPARED = 111
+    ACKNOWLEDGEMENTS_WITHHELD = 141
+    DEAD_LETTERS_SHARED = 142
 
 
 def _write(record: ReplicationRecord) -> Writer:
@@ -322,25 +350,7 @@ def _write(record: ReplicationRecord) -> Writer:
                 out.text(cluster)
                 out.number(time_ms)
         case PeerCursor():
-            out = Writer(_Kind.CHECKED_PEER_CURSOR if record.check else _Kind.PEER_CURSOR)
-            out.text(record.cluster)
-            ordinal, last, sequence = record.confirmed
-            _write_numbers(
-                out,
-                ordinal,
-                last.ledger_id + 1,
-                last.entry_id + 1,
-                sequence,
-                record.active,
-                record.topic_created_ms,
-                record.dropped_messages,
-                len(record.missed),
-            )
-            for first, end in record.missed:
-                out.bitmap(first)
-                out.bitmap(end)
-            if record.check:
-                _write_check(out, record.check)
+            out = _write_cursor(record)
         case SubscriptionShared():
             out = Writer(
                 _Kind.SHARED_WITH_SCOPE if record.seek_scope else _Kind.SUBSCRIPTION_SHARED
@@ -381,6 +391,34 @@ def _write(record: ReplicationRecord) -> Writer:
             _write_numbers(out, len(record.numbers), *record.numbers)
         case ScheduleCompared():
             out = Writer(_Kind.SCHEDULE_COMPARED).values(record.cluster, record.restored_below)
+        case AcknowledgementsWithheld():
+            out = Writer(_Kind.ACKNOWLEDGEMENTS_WITHHELD).values(record.name, record.target)
+            out.ranges(record.ranges).number(record.is_released)
+        case DeadLettersShared():
+            out = Writer(_Kind.DEAD_LETTERS_SHARED)
+    return out
+
+
+def _write_cursor(record: PeerCursor) -> Writer:
+    out = Writer(_Kind.CHECKED_PEER_CURSOR if record.check else _Kind.PEER_CURSOR)
+    out.text(record.cluster)
+    ordinal, last, sequence = record.confirmed
+    _write_numbers(
+        out,
+        ordinal,
+        last.ledger_id + 1,
+        last.entry_id + 1,
+        sequence,
+        record.active,
+        record.topic_created_ms,
+        record.dropped_messages,
+        len(record.missed),
+    )
+    for first, end in record.missed:
+        out.bitmap(first)
+        out.bitmap(end)
+    if record.check:
+        _write_check(out, record.check)
     return out
 
 
@@ -466,6 +504,10 @@ _READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
     ),
     _Kind.PEER_CURSOR: _read_cursor,
     _Kind.CHECKED_PEER_CURSOR: lambda data: replace(_read_cursor(data), check=_read_check(data)),
+    _Kind.ACKNOWLEDGEMENTS_WITHHELD: lambda data: AcknowledgementsWithheld(
+        data.text(), data.text(), data.ranges(), bool(data.number())
+    ),
+    _Kind.DEAD_LETTERS_SHARED: lambda _data: DeadLettersShared(),
     _Kind.BACKLOG_DROPPED: lambda data: BacklogDropped(data.text(), data.number()),
     _Kind.LEDGER_OFFSET: lambda data: LedgerOffset(data.number(), data.number(), data.number()),
     _Kind.ORIGINS_FORGOTTEN: lambda data: OriginsForgotten(_read_ids(data)),

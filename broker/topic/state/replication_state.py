@@ -25,7 +25,9 @@ from broker.topic.state.origin_map import (
 )
 from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
+    AcknowledgementsWithheld,
     BacklogDropped,
+    DeadLettersShared,
     GroupAdvanced,
     IdsCancelled,
     LedgerOffset,
@@ -39,6 +41,7 @@ from broker.topic.state.replication_records import (
     SubscriptionShared,
     ValuesCompared,
 )
+from broker.topic.state.withheld import Withheld
 from ledger.position import Position
 from magnetar.entry import EntryView, Origin, Prefix, SchedulePlace
 from magnetar.runtime.network import Buffer
@@ -128,6 +131,8 @@ class ReplicationState:
         """The cursors of the replicated consumer groups, by their names in `shared`."""
         self.dropped_below: dict[str, int] = {}
         self.held: dict[tuple[str, OriginLedger], OrdinalBitmap] = {}
+        self.withheld = Withheld()
+        self.shares_dead_letters = False
         self.compared: dict[str, ValuesCompared] = {}
         self.cancelled = CancelledIds()
         self.schedules_compared: dict[str, int] = {}
@@ -301,6 +306,7 @@ class ReplicationState:
                 if record.deleted:
                     self.dropped_below.pop(name, None)
                     self.groups.pop(name, None)
+                    self.withheld.forget(name)
             case GroupAdvanced():
                 cursor = self.groups.setdefault(record.name, Cursor())
                 if record.is_reset:
@@ -332,6 +338,10 @@ class ReplicationState:
                 self.cancelled.restore(record)
             case ScheduleCompared():
                 self.schedules_compared[record.cluster] = record.restored_below
+            case AcknowledgementsWithheld():
+                self.withheld.apply(record)
+            case DeadLettersShared():
+                self.shares_dead_letters = True
             case AcknowledgementsHeld():
                 held = self.held.setdefault((record.name, record.ledger), OrdinalBitmap()).chunks
                 for chunk, bits in record.chunks:
@@ -347,6 +357,9 @@ class ReplicationState:
         if self.verifies:
             records += [OriginsForgotten(tuple(self.forgotten)), *self.offsets]
         records += [BacklogDropped(*one) for one in self.dropped_below.items()]
+        records += self.withheld.snapshot()
+        if self.shares_dead_letters:
+            records.append(DeadLettersShared())
         records += self.cancelled.snapshot()
         records += [ScheduleCompared(*pair) for pair in self.schedules_compared.items()]
         for name, cursor in self.groups.items():

@@ -18,6 +18,7 @@ from broker.api.requests import SubscriptionKind
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
+from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from broker.topic.state.replication_records import ReplicationRecord
@@ -392,6 +393,7 @@ StateRecord = (
     | OffsetRecord
     | ParticipantRecord
     | PrioritiesMarked
+    | MessagesAddressed
     | PartlyAcknowledged
     | FeatureRecord
 )

@@ -102,6 +102,20 @@ class Ranges:
         self._firsts[low:high] = array("q", [first])
         self._ends[low:high] = array("q", [end])
 
+    def remove(self, first: int, end: int) -> None:
+        low, high = bisect_right(self._ends, first), bisect_left(self._firsts, end)
+        if low < high:
+            sides = (self._firsts[low], first), (end, self._ends[high - 1])
+            left = [(start, stop) for start, stop in sides if start < stop]
+            self._firsts[low:high] = array("q", [start for start, _ in left])
+            self._ends[low:high] = array("q", [stop for _, stop in left])
+
+    def in_parts(self, first: int = 0) -> Iterator[tuple[tuple[int, int], ...]]:
+        """Yield the ranges from an ordinal on, as many at a time as one record takes."""
+        ranges = self.between(first)
+        while part := tuple(islice(ranges, RANGES_PER_RECORD)):
+            yield part
+
     def forget_below(self, ordinal: int) -> None:
         at = bisect_right(self._ends, ordinal)
         del self._firsts[:at], self._ends[:at]

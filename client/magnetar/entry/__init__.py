@@ -48,7 +48,13 @@ from magnetar.entry.prefix import (
     encode_prefix,
     parse_prefix,
 )
-from magnetar.entry.provenance import Provenance, SchedulePlace, encode_provenance, parse_provenance
+from magnetar.entry.provenance import (
+    Provenance,
+    SchedulePlace,
+    encode_provenance,
+    parse_provenance,
+    parse_recipient,
+)
 from magnetar.entry.retime import with_delivery_times
 from magnetar.entry.schema_version import schema_version_of, with_schema_version
 from magnetar.entry.select import indexes_of, select
@@ -86,6 +92,7 @@ __all__ = [
     "parse_header",
     "parse_prefix",
     "parse_provenance",
+    "parse_recipient",
     "schema_version_of",
     "select",
     "transaction_of",

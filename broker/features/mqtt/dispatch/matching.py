@@ -13,7 +13,8 @@ from broker.features.mqtt.state.session import MqttSession
 from broker.features.mqtt.state.store import Subscribers
 from broker.features.mqtt.state.topic_tree import TopicTree
 from broker.topic.log.stored_entry import StoredEntry
-from magnetar.entry import EntryView, indexes_of, parse_prefix
+from broker.topic.state.recipients import recipient_of
+from magnetar.entry import EntryView, Flag, indexes_of, parse_prefix
 from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
 
 _log = logging.getLogger(__name__)
@@ -50,6 +51,9 @@ def messages_in(
             view = entry.view()
             is_own = view.header.producer_name.startswith(PRODUCER_PREFIX)
             if not is_own:
+                is_copy = view.header.flags & Flag.PROVENANCE
+                if is_copy and recipient_of(parse_prefix(entry.body)[1], view.header):
+                    continue
                 view.verify_messages()
         except (InvalidFrame, InvalidArgument, NotSupported) as error:
             _log.error("%s: MQTT clients cannot get %s: %s", topic, entry.position, error)

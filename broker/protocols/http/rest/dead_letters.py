@@ -24,7 +24,7 @@ The value is below the default timeout of an admin call, so the client still get
 class Redrive(Model):
     """The options for republishing dead letters.
 
-    If `to` is empty, each message returns to its original topic.
+    If `to` is empty, each message returns only to the subscription that failed it.
     """
 
     to: str = ""

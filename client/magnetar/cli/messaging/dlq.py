@@ -134,7 +134,7 @@ def redrive(
     to: Annotated[
         str,
         typer.Option(
-            help="Move the messages to this topic instead of their original topics.",
+            help="Move the messages to this topic, for all of its subscriptions.",
             autocompletion=completion.topics,
         ),
     ] = "",
@@ -161,9 +161,10 @@ def redrive(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Move dead letters back to their original topics.
+    """Move dead letters back to the subscriptions that failed them.
 
-    Each dead letter is moved only once. The exit status is 1 if a target topic refuses any.
+    Each dead letter is moved only once. The exit status is 1 if any is refused, for example because
+    its topic or subscription is gone.
     """
     with connected(url) as client:
         others = _other_dead_letter_topics(client, topic, subscription)
@@ -189,7 +190,7 @@ def redrive(
         table(rows, "")
     for number, text in (
         (report.unwanted, "do not match --filter or --tags"),
-        (report.without_target, "have no original topic; name a topic with --to"),
+        (report.without_target, "name no original topic and subscription; name a topic with --to"),
         (report.refused, f"cannot be moved: {report.problem}"),
     ):
         if number:

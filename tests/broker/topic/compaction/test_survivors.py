@@ -10,6 +10,7 @@ from broker.topic.compaction.key_table import ABSENT, KeyTable
 from broker.topic.compaction.survivors import Survivors, TombstoneRules
 from broker.topic.log.compacted_entry import BLOCK_VERSION, CompactedEntry, parse_block
 from broker.topic.log.stored_entry import StoredEntry
+from broker.topic.state.transaction_state import Ranges
 from magnetar.entry import Prefix, encode_prefix, indexes_of, parse_header
 from magnetar.errors import CorruptRecord
 from tests.client.entry.pulsar_batches import batch, foreign, single
@@ -27,7 +28,7 @@ def entries_of(*batches: bytes) -> list[StoredEntry]:
 
 
 def kept_of(entries: list[StoredEntry]) -> list[CompactedEntry]:
-    survivors = Survivors(0, 100, b"", (), TombstoneRules(0, 0, 1 << 60))
+    survivors = Survivors(0, 100, b"", (), TombstoneRules(0, 0, 1 << 60), Ranges())
     assert all(map(survivors.scan, entries))
     kept = filter(None, map(survivors.keep, entries))
     return parse_block(BLOCK_VERSION + b"".join(one.encode() for one in kept))

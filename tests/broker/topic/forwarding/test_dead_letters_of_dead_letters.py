@@ -38,6 +38,15 @@ async def letters(client: Client, topic: str, count: int) -> list[dict[str, str]
         return [(await reader.read_next()).properties for _ in range(count)]
 
 
+async def redriven(client: Client, topic: str, subscription: str) -> dict[str, str]:
+    async with await client.subscribe(
+        topic, subscription, consumer_type=ConsumerType.Shared
+    ) as consumer:
+        message = await consumer.receive(5_000)
+        await consumer.acknowledge(message)
+        return message.properties
+
+
 async def test_it_goes_back_level_by_level() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         async with await client.create_producer("orders") as producer:
@@ -52,13 +61,13 @@ async def test_it_goes_back_level_by_level() -> None:
         assert letter["dead_letter.before.topic"] == ORDERS
 
         assert (await client.redrive(SECOND)).moved == 1
-        back = (await letters(client, FIRST, 2))[1]
+        back = await redriven(client, FIRST, "triage")
         assert back.pop("redriven.count") == "1"
         assert back.pop("redriven.from")
         assert back == before
-        assert (await client.redrive(FIRST)).targets == {ORDERS: 2}
-        last = (await letters(client, "orders", 3))[2]
-        assert (last["color"], last["redriven.count"]) == ("red", "2")
+        assert (await client.redrive(FIRST)).targets == {ORDERS: 1}
+        last = await redriven(client, "orders", "billing")
+        assert (last["color"], last["redriven.count"]) == ("red", "1")
         assert DeadLetter.of(last) is None
 
 

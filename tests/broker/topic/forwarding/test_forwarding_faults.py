@@ -113,12 +113,17 @@ async def test_every_redriven_message_arrives_once_and_in_order(seed: int) -> No
     async with world() as made:
         faulty(made, chance)
         node = await next_owner(made, 1)
+        for topic in (TOPIC, f"{TOPIC}2"):
+            await made.forwarder.ensure_subscription(topic, "s")
         publisher = await Publisher.open(node, "p", topic=DEAD)
         for start in range(0, 60, 6):
             batch = publisher.batch(
                 *MESSAGES[start : start + 6],
                 properties=[
-                    {"dead_letter.topic": TOPIC if number % 2 else f"{TOPIC}2"}
+                    {
+                        "dead_letter.topic": TOPIC if number % 2 else f"{TOPIC}2",
+                        "dead_letter.subscription": "s",
+                    }
                     for number in range(6)
                 ],
             )

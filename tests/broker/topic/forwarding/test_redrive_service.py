@@ -8,7 +8,7 @@ import grpc
 import pytest
 
 from broker.cluster.ownership.ownership import ProbeResult
-from magnetar import Client, InitialPosition
+from magnetar import Client, MessageId
 from magnetar.errors import (
     ConnectionFailed,
     ConsumerBusy,
@@ -35,9 +35,8 @@ async def test_a_client_redrives_and_gets_a_report() -> None:
         report = await client.redrive(DEAD_NAME, max_messages=2)
         assert report == RedriveReport(moved=2, targets={TOPIC: 2})
 
-        consumer = await client.subscribe(
-            "orders", "after", initial_position=InitialPosition.Earliest
-        )
+        consumer = await client.subscribe("orders", "s")
+        await consumer.seek(MessageId.earliest)
         received = [await consumer.receive(5_000) for _ in range(5)]
         assert [one.data for one in received] == [b"a", b"b", b"c", b"a", b"b"]
         assert [one.producer_name for one in received] == ["p"] * 5

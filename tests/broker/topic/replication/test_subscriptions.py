@@ -183,24 +183,6 @@ async def test_a_cluster_without_consumers_does_not_dead_letter_what_failed_else
 
 
 @pytest.mark.extended
-async def test_a_dead_letter_stays_where_it_failed_and_is_acknowledged_everywhere() -> None:
-    async with clusters("east", "west") as (east, west):
-        dead = f"{TOPIC}-s-dead"
-        consumer = await subscribe(east, dead_letter_policy=DeadLetterPolicy(1))
-        await east.publish("poison")
-        await east.drained()
-
-        async def is_settled() -> bool:
-            return not await west.backlog()
-
-        consumer.negative_acknowledge(await consumer.receive(WAIT_MS), 0)
-        await eventually(is_settled)
-        await east.drained(dead)
-
-        assert (await east.texts(dead), await west.texts(dead)) == (["poison"], [])
-
-
-@pytest.mark.extended
 async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_deleted() -> None:
     async with clusters("east", "west", replicate_subscriptions=True, max_ledger_entries=1) as (
         east,

@@ -40,9 +40,12 @@ from broker.topic.state.cursor import FULL_CHUNK
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
 from broker.topic.state.origin_map import OriginLedger, Run
 from broker.topic.state.priority_index import PrioritiesMarked
+from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.replication_records import (
     AcknowledgementsHeld,
+    AcknowledgementsWithheld,
     BacklogDropped,
+    DeadLettersShared,
     GroupAdvanced,
     IdsCancelled,
     LedgerOffset,
@@ -171,6 +174,11 @@ RECORDS: dict[str, StateRecord] = {
         "id", ProducerEpoch(7, 3), ProducerEpoch(7, 2), 100, 2**41, Status.ABORTED
     ),
     "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
+    "messages_addressed": MessagesAddressed("größe", ((3, 5), (2**40, 2**41))),
+    "acknowledgements_withheld": AcknowledgementsWithheld(
+        "größe", "persistent://a/b/dead", ((3, 5), (2**40, 2**41)), is_released=True
+    ),
+    "dead_letters_shared": DeadLettersShared(),
     "backlog_dropped": BacklogDropped("s", 300),
     "ledger_offset": LedgerOffset(7, 9, 2**56),
     "origins_forgotten": OriginsForgotten(((EAST, 300),)),

@@ -133,7 +133,7 @@ async def _ask_to_redrive(call: Call) -> Question:
     return Question(
         f"Redrive from {short_name(call.topic)}?",
         f"This publishes {'at least ' * bool(is_estimate)}{amount} to the original topic again."
-        " Every subscription of that topic gets a copy.",
+        " Only the subscription that failed a message gets it.",
         "Redrive",
     )
 
