@@ -55,7 +55,8 @@ async def test_a_key_stays_in_order_after_a_dead_letter(options):
         async def fail(message):
             consumer.negative_acknowledge(message)
 
-        assert await after_a_return(near, consumer, fail) == list(range(1, COUNT))
+        for _ in range(2):  # the first dead letter is slow, because it creates its topic
+            assert await after_a_return(near, consumer, fail) == list(range(1, COUNT))
 
 
 @pytest.mark.extended

@@ -26,6 +26,8 @@ from tests.sim.resize.broker import OpenPartition
 KEYS = ("a", "a", "a", "b", "b", "c", None)
 POISON_SHARE = 40
 FAILURE_SHARE = 0.04
+REPEAT_FAILURE_SHARE = 0.3
+"""A repeat often fails while its first acknowledgement is on its way to a new owner."""
 
 
 class Writer(Client):
@@ -83,7 +85,8 @@ class Application(Process):
         if self.random.random() < 0.2:
             await self.clock.sleep(self.random.uniform(0.0, 0.02))
         is_poison = zlib.crc32(b"%d/%d" % (world.config.seed, number)) % POISON_SHARE == 0
-        is_unlucky = self.random.random() < FAILURE_SHARE
+        is_repeat = number in world.reference.handled
+        is_unlucky = self.random.random() < (REPEAT_FAILURE_SHARE if is_repeat else FAILURE_SHARE)
         has_failed = is_unlucky or (is_poison and world.max_deliveries > 0)
         world.reference.ended(number, has_failed=has_failed)
         return not has_failed
