@@ -39,6 +39,7 @@ from magnetar.confluent_prefix import ID_END, schema_id_of, without_protobuf_pre
 from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
 from magnetar.schema_definitions import avro_definition, protobuf_definition
 from magnetar.schema_info import SchemaInfo
+from magnetar.schema_losses import LOSSY_AVRO_TYPES, PydanticLosses, check_avro, check_keys
 
 if TYPE_CHECKING:  # Python 3.11 has no defaults for type variables
     import typing_extensions
@@ -134,11 +135,14 @@ class JsonSchema(Schema[Value]):
         self._json_schema = None if schema_definition is None else _json_text(schema_definition)
         self._type: type = record_cls or object
         self._adapter = None if self._type in (object, dict, list) else _type_adapter(self._type)
+        self._losses: Any = self._adapter and PydanticLosses(self._adapter, _DUMP_OPTIONS)
 
     def encode(self, obj: Value) -> bytes:
         if self._adapter is not None:
             _check_record(obj, self._type)
-            return cast("bytes", self._adapter.dump_json(obj, **_DUMP_OPTIONS))
+            payload: bytes = self._adapter.dump_json(obj, **_DUMP_OPTIONS)
+            self._losses.check_json(obj, payload)
+            return payload
         _checked(obj, self._type)
         return _plain_json(obj)
 
@@ -221,22 +225,28 @@ class AvroSchema(Schema[Value]):
     ) -> None:
         self._avro = _library("fastavro", "avro")
         self._adapter = None if record_cls is None else _type_adapter(record_cls)
+        self._losses: Any = self._adapter and PydanticLosses(self._adapter, _DUMP_OPTIONS)
         try:
             self._definition = self._avro.parse_schema(dict(schema_definition))
         except Exception as error:
             raise InvalidArgument(f"invalid Avro schema_definition: {error!r}") from error
         self._text = _json_text(schema_definition)
         self._written = self._definition
+        self._is_lossy = LOSSY_AVRO_TYPES.search(self._text) is not None
 
     def encode(self, obj: Value) -> bytes:
         record: object = obj
         if self._adapter is not None:
             record = _without_enums(self._adapter.dump_python(obj, **_DUMP_OPTIONS))
+            self._losses.check_dumped(obj, record)
         # The writer alone would coerce some values, and drop unknown fields.
         self._avro.validate(record, self._definition)
         self._avro.schemaless_writer(
             buffer := BytesIO(), self._definition, record, strict_allow_default=True
         )
+        if self._is_lossy:
+            buffer.seek(0)
+            check_avro(record, self._avro.schemaless_reader(buffer, self._definition))
         return buffer.getvalue()
 
     def decode(self, data: bytes) -> Value:
@@ -391,9 +401,11 @@ def decoded(schema: Schema[Value], payload: bytes) -> Value:
 
 
 def _plain_json(value: object, default: Callable[[Any], object] | None = None) -> bytes:
-    return json.dumps(
+    payload = json.dumps(
         value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=default
     ).encode()
+    check_keys(value, payload)
+    return payload
 
 
 def _json_text(definition: Mapping[str, Any]) -> str:
