@@ -6,6 +6,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from typing import TypeVar, Unpack
 
 from magnetar.argument_range import check_range
@@ -28,7 +29,7 @@ from magnetar.worker.options import (
     overlap,
 )
 from magnetar.worker.outputs import Outputs, Publisher, check_persistent
-from magnetar.worker.signatures import name_of, signature_of
+from magnetar.worker.signatures import name_of, result_schema_of, signature_of
 
 Function = TypeVar("Function", bound=Callable[..., object])
 Hook = TypeVar("Hook", bound=Callable[[], object])
@@ -123,7 +124,8 @@ class App:
             topics: A topic name, a list of names, or a compiled pattern.
             subscription: The subscription's name.
             output: The topic to which results are published.
-            output_schema: Encodes the results. By default, each result's type selects the schema.
+            output_schema: Encodes the results. By default, each result's type selects the encoding,
+                and the record type in the function's annotation is registered as the schema.
             exactly_once: Whether results are published in a transaction that also acknowledges
                 their input. The function may still be called twice for an input. The input and
                 output topics must be persistent.
@@ -188,6 +190,7 @@ class App:
 
         Raises:
             InvalidArgument: The app has no handler, or is already running.
+            IncompatibleSchema: An output topic refuses the schema of a function's results.
             MagnetarError: A handler could not subscribe, or its consumer ended with this error.
         """
         with sigterm_event(asyncio.get_running_loop()) as stop:
@@ -213,6 +216,7 @@ class App:
 
         Raises:
             InvalidArgument: The app has no handler, or is already running.
+            IncompatibleSchema: An output topic refuses the schema of a function's results.
             MagnetarError: A handler could not subscribe, or its consumer ended with this error.
         """
         async with self._prepared(service_url, concurrency) as client:
@@ -242,8 +246,11 @@ class App:
                         f" messages of the subscription {subscription!r}; give each its own name"
                     )
             signature = signature_of(handler, options.get("schema"))
+            results = outputs
+            if outputs is not None and outputs.schema is None:
+                results = replace(outputs, schema=result_schema_of(handler))
             self._bindings.append(
-                Binding(topics, subscription, handler, signature, options, outputs)
+                Binding(topics, subscription, handler, signature, options, results)
             )
             return handler
 
@@ -270,6 +277,9 @@ class App:
                 await _call(hook)
             for hook in self._stop_hooks:
                 stack.push_async_callback(_call, hook)
+            for one in self._bindings:  # after the hooks, which may create the topics
+                if one.outputs is not None:
+                    await publisher.register_schema(one.outputs)
             stack.push_async_callback(client.stop_listeners)
             yield client
 

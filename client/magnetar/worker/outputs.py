@@ -15,6 +15,7 @@ from typing import Any, Final, Generic, NamedTuple
 from magnetar.client import Client
 from magnetar.entry.layout import Attribute
 from magnetar.errors import (
+    IncompatibleSchema,
     InvalidArgument,
     MagnetarError,
     MessageTooLarge,
@@ -223,10 +224,21 @@ class Publisher:
         self._with_schemas: dict[int, Publisher] = {}
 
     def with_schema(self, schema: Schema | None) -> Publisher:
-        """Return the publisher whose producers register an `output_schema`."""
+        """Return the publisher whose producers register the schema of a function's results."""
         if schema is None:
             return self
         return self._with_schemas.setdefault(id(schema), Publisher(self._client, schema))
+
+    async def register_schema(self, outputs: Outputs) -> None:
+        """Raise IncompatibleSchema before an input fails for it. `publish` retries the rest."""
+        if outputs.schema is None:
+            return
+        try:
+            await self.with_schema(outputs.schema)._producers.producer(outputs.topic)
+        except IncompatibleSchema:
+            raise
+        except MagnetarError as error:
+            _log.warning("cannot check the schema of %s yet: %s", outputs.topic, error)
 
     async def close(self) -> None:
         """Close all producers, including those of the publishers from `with_schema`."""

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import inspect
 import sys
+from collections import abc
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, is_dataclass
 from functools import partial
-from types import UnionType
-from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin
+from types import NoneType, UnionType
+from typing import Annotated, Any, ForwardRef, Union, get_args, get_origin, is_typeddict
 
 from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message import Message
-from magnetar.schema import Schema, check_schema, schema_for
+from magnetar.schema import Schema, check_schema, is_protobuf, schema_for, schema_for_instances
+from magnetar.schema_info import SchemaInfo
+from magnetar.worker.outputs import Output
 
 _NONE = inspect.Parameter.empty
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+_SOURCES = (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,63 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
     return Signature(schema, takes_value, takes_message)
 
 
+class _AnnotatedResult(Schema):
+    """Registers a result's annotation, and encodes each result with all fields of its own class."""
+
+    def __init__(self, annotation: Any) -> None:
+        self._declared = schema_for(annotation)
+        self._class = annotation if _is_record_class(annotation) else object
+
+    def encode(self, obj: object) -> bytes:
+        kind: Any = type(obj)
+        if not isinstance(obj, self._class):
+            raise TypeError(f"the function is annotated to return {self._class.__name__}")
+        return schema_for_instances(kind).encode(obj)
+
+    def decode(self, data: bytes) -> object:
+        return self._declared.decode(data)
+
+    def schema_info(self) -> SchemaInfo | None:
+        return self._declared.schema_info()
+
+
+def result_schema_of(handler: Callable[..., object]) -> Schema | None:
+    """Return the schema of a function's results, if its annotation names one type of records."""
+    annotation = _inspected(handler).return_annotation
+    try:
+        annotation = _annotation(
+            handler, inspect.Parameter("result", _POSITIONAL[0], annotation=annotation)
+        )
+    except InvalidArgument:  # the name exists only for type checkers
+        return None
+    yields = inspect.isgeneratorfunction(inspect.unwrap(handler))
+    first, *others = _result_types(annotation, yields) or [_NONE]
+    is_single = all(one == first for one in others)
+    return _AnnotatedResult(first) if is_single and _has_records(first) else None
+
+
+def _result_types(annotation: Any, yields: bool) -> list[Any]:
+    """Return the types of the values that are published. A returned list is one value."""
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin in (Union, UnionType):
+        return [kind for one in arguments for kind in _result_types(one, yields)]
+    is_source = origin in _SOURCES or (yields and origin is abc.Iterable)
+    if arguments and (is_source or origin in (Output, abc.Awaitable, Annotated)):
+        return _result_types(arguments[0], yields=False)
+    return [] if annotation in (None, NoneType) else [annotation]
+
+
+def _is_record_class(kind: Any) -> bool:
+    is_record = is_dataclass(kind) or hasattr(kind, "model_fields") or is_protobuf(kind)
+    return isinstance(kind, type) and is_record and kind is not Output
+
+
+def _has_records(kind: Any) -> bool:
+    if get_origin(kind) in (list, dict):
+        return _has_records(next(reversed(get_args(kind)), None))
+    return _is_record_class(kind) or is_typeddict(kind)
+
+
 def _inspected(handler: Callable[..., object]) -> inspect.Signature:
     if sys.version_info >= (3, 14):  # it evaluates annotations now, and some names may be undefined
         from annotationlib import Format
@@ -99,7 +160,7 @@ def _is_message(annotation: object) -> bool:
 
 
 def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) -> Any:
-    """Evaluate one annotation. Others, such as the result's, may be only for type checkers."""
+    """Evaluate one annotation, since others may be only for type checkers."""
     annotation = parameter.annotation
     if isinstance(annotation, ForwardRef):
         annotation = annotation.__forward_arg__
