@@ -24,5 +24,6 @@ The sessions:
 - `index_support`: finds out whether a consumer acknowledges by batch index.
 - `unsent`: keeps the messages of a split batch until their consumer has permits.
 - `schemas`: the schemas of topics.
+- `prefixes`: removes Confluent's prefix for a consumer that has a schema.
 - `transactions`: the requests to a transaction coordinator.
 """

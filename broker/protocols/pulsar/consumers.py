@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, cast
@@ -46,6 +47,7 @@ from broker.protocols.pulsar.outbound import (
     messages_of,
     with_gaps,
 )
+from broker.protocols.pulsar.prefixes import DECODED_TYPES, Prefixes, UnknownIds, Unprefixed
 from broker.protocols.pulsar.runs import Frame, RunEncoder, entry_ids_of
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
@@ -238,6 +240,10 @@ class Consumer:
         self._skips_by_index = False
         """Whether the client seeks to an id, and will drop the messages before its batch index."""
         self._chunks = SentChunks()
+        self._prefixes: Prefixes | None = None
+        self._waiting: list[tuple[Delivery, bool]] = []
+        """The deliveries behind a lookup of schema ids. Dispatch pauses while there are any."""
+        self._lookup: asyncio.Task[None] | None = None
         self._parts: BatchParts
         self._encoder: RunEncoder
         self._unsent = Unsent(self._client.write, consumers.unsent_total)
@@ -260,12 +266,14 @@ class Consumer:
         try:
             client.check_stream_limit()
             opening = self._open_request()
+            if opening.schema is not None and opening.schema.type in DECODED_TYPES:
+                self._prefixes = Prefixes(client.broker.subjects, TopicName.parse(opening.topic))
             self.session = await client.broker.open_consumer(
                 consumers.login.principal_for(self),
                 opening,
                 self._deliver,
                 self._on_ended,
-                client.backlog_bytes,
+                client.backlog_bytes if self._prefixes is None else self._backlog_bytes,
                 self._on_event,
             )
             self.session.deliver_runs_to(self._deliver)
@@ -329,6 +337,9 @@ class Consumer:
     def _new_encoder(self) -> RunEncoder:
         return RunEncoder(self.id, self._partition, self._epoch, self._client.max_message_bytes)
 
+    def _backlog_bytes(self) -> int:
+        return sys.maxsize if self._waiting else self._client.backlog_bytes()
+
     def _deliver(self, deliveries: Sequence[Delivery | RunDelivery]) -> None:
         session = self.session
         if session is None or self._close_request is not None:
@@ -343,7 +354,9 @@ class Consumer:
 
     def _deliver_run(self, session: ConsumerSession, delivery: RunDelivery) -> None:
         """Send the batches of Pulsar's producers unchanged, if all are and nothing is waiting."""
-        if self._parts.is_empty and not (self._cuts_erased or self._unsent.messages):
+        if self._parts.is_empty and not (
+            self._cuts_erased or self._unsent.messages or self._waiting
+        ):
             frames = self._encoder.frames(delivery)
             if None not in frames:
                 data, batch_bytes = self._encoder.join(cast("list[Frame]", frames))
@@ -356,16 +369,25 @@ class Consumer:
     def _deliver_converted(
         self, session: ConsumerSession, delivery: Delivery, *, may_be_chunk: bool
     ) -> None:
+        unprefixed = None
+        if self._waiting:
+            self._waiting.append((delivery, may_be_chunk))
+            return
+        if (prefixes := self._prefixes) is not None:
+            try:
+                unprefixed = prefixes.view_of(delivery.entry)
+            except UnknownIds as unknown:
+                self._waiting.append((delivery, may_be_chunk))
+                self._lookup = self._client.spawn(self._look_up(session, prefixes, unknown.ids))
+                return
         is_renumbered = self._is_renumbered or (
             self._cuts_erased and self._erased.renumbers(delivery, session)
         )
-        batches = self._batches_of(delivery, is_renumbered)
+        batches = self._batches_of(delivery, is_renumbered, unprefixed)
         if session.partly_acknowledged:
             batches[0] = self._parts.without_acknowledged(delivery, batches[0])
         if delivery.skip or batches[0].messages > 1 or len(batches) > 1:
-            count = parse_header(parse_prefix(delivery.entry)[1]).count
-            charged = count - int.from_bytes(delivery.skip, "little").bit_count()
-            session.permits -= sum(map(self._permits_for, batches)) - charged
+            session.permits -= sum(map(self._permits_for, batches)) - _charged(delivery)
         elif may_be_chunk:
             self._chunks.add(delivery, session)
         is_split = len(batches) > 1 and not any(one.entry_id & EARLY_CHUNK for one in batches)
@@ -388,6 +410,27 @@ class Consumer:
                 self._client.write(frame)
                 self._client.write(batch)
 
+    async def _look_up(self, session: ConsumerSession, prefixes: Prefixes, ids: set[int]) -> None:
+        try:
+            await prefixes.look_up(ids)
+        except MagnetarError as error:
+            _log.warning("%s: cannot look up a schema id: %s", session.topic, error)
+            self._finish()
+            return
+        waiting, self._waiting = self._waiting, []
+        if self._close_request is None:
+            for delivery, may_be_chunk in waiting:
+                self._deliver_converted(session, delivery, may_be_chunk=may_be_chunk)
+            self._unsent.send(session.permits)
+            session.resume()
+
+    def _drop_waiting(self) -> int:
+        """Give up the lookup, and return the number of messages that have waited for it."""
+        if self._lookup is not None:
+            self._lookup.cancel()
+        waiting, self._waiting = self._waiting, []
+        return sum(_charged(delivery) for delivery, _ in waiting)
+
     def _permits_for(self, outbound: Outbound) -> int:
         """Return how many permits come back. Java's client returns none for what a bitmap omits."""
         if outbound.pending and self._client.java_version:
@@ -398,15 +441,21 @@ class Consumer:
         session.add_permits(min(permits, MAX_PERMITS - session.permits))
         self._unsent.send(session.permits)
 
-    def _batches_of(self, delivery: Delivery, is_renumbered: bool) -> list[Outbound]:
+    def _batches_of(
+        self, delivery: Delivery, is_renumbered: bool, unprefixed: Unprefixed | None
+    ) -> list[Outbound]:
         max_bytes = self._client.max_message_bytes
         try:
             if delivery.picked and not is_renumbered:
-                batches = [with_gaps(delivery, max_bytes)]
+                batches = [with_gaps(delivery, max_bytes, unprefixed)]
             else:
                 form = self._parts.form_of(delivery) if self._is_shared else PartForm.BITMAP
                 batches = batches_of(
-                    delivery, may_split=self._is_shared, max_bytes=max_bytes, form=form
+                    delivery,
+                    may_split=self._is_shared,
+                    max_bytes=max_bytes,
+                    form=form,
+                    unprefixed=unprefixed,
                 )
                 if form is not PartForm.SINGLES and batches[0].entry_id != delivery.entry_id:
                     self._parts.expect_no_indexes((delivery.ledger_id, delivery.entry_id))
@@ -593,7 +642,7 @@ class Consumer:
         if request.HasField("consumer_epoch"):
             self._epoch = request.consumer_epoch
             self._encoder = self._new_encoder()
-        unsent = self._unsent.clear()  # they are redelivered too
+        unsent = self._unsent.clear() + self._drop_waiting()  # they are redelivered too
         if not session.redeliver_all(counted=self._is_shared):
             self._finish()
         elif unsent:
@@ -698,6 +747,7 @@ class Consumer:
         self._is_discarded = True
         self._consumers.remove(self)
         self._unsent.clear()
+        self._drop_waiting()
         if self._opening is not None:
             self._opening.cancel()
         session, self.session = self.session, None
@@ -709,6 +759,12 @@ class Consumer:
         elif session is not None:
             session.close(counted=False)
         free_when_unused(self)
+
+
+def _charged(delivery: Delivery) -> int:
+    """Return the permits that dispatch has taken for a delivery."""
+    count = parse_header(parse_prefix(delivery.entry)[1]).count
+    return count - int.from_bytes(delivery.skip, "little").bit_count()
 
 
 def _check_supported(request: pb.Subscribe) -> None:

@@ -12,6 +12,7 @@ from crc32c import crc32c
 
 from broker.api.requests import Delivery
 from broker.api.single_ids import EARLY_CHUNK, single_entry_id
+from broker.protocols.pulsar.prefixes import Unprefixed
 from magnetar.entry import (
     NO_SCHEMA_VERSION,
     Attribute,
@@ -73,12 +74,18 @@ class Outbound(NamedTuple):
 
 
 def batches_of(
-    delivery: Delivery, *, may_split: bool, max_bytes: int, form: PartForm = PartForm.BITMAP
+    delivery: Delivery,
+    *,
+    may_split: bool,
+    max_bytes: int,
+    form: PartForm = PartForm.BITMAP,
+    unprefixed: Unprefixed | None = None,
 ) -> list[Outbound]:
     """Return the batches for a delivery. Raises InvalidFrame if the entry cannot be decoded.
 
     `may_split` allows single messages with their own entry ids, which are not ordered like others.
-    A converted batch of more than `max_bytes` is compressed, if it then fits.
+    A converted batch of more than `max_bytes` is compressed, if it then fits. `unprefixed`
+    replaces the stored messages.
     """
     _, stored = parse_prefix(delivery.entry)
     header = parse_header(stored)
@@ -89,7 +96,7 @@ def batches_of(
         protocol, batch = foreign_part(stored, header)
         if protocol == WireProtocol.PULSAR:
             return [Outbound(delivery.entry_id, batch, messages_of(delivery.entry), pending)]
-    view = EntryView(stored, verify=False)
+    view = unprefixed or EntryView(stored, verify=False)
     if view.count == 1:
         return [_single(view, 0, delivery.entry_id, max_bytes)]
     if not may_split:
@@ -112,12 +119,12 @@ def batches_of(
     ]
 
 
-def with_gaps(delivery: Delivery, max_bytes: int) -> Outbound:
+def with_gaps(delivery: Delivery, max_bytes: int, unprefixed: Unprefixed | None = None) -> Outbound:
     """Return a batch in which the messages of a compacted entry have their original indexes.
 
     A reader needs them to resume within a batch. Its client skips the empty messages in between.
     """
-    view = EntryView(parse_prefix(delivery.entry)[1], verify=False)
+    view = unprefixed or EntryView(parse_prefix(delivery.entry)[1], verify=False)
     kept = int.from_bytes(delivery.picked, "little")
     parts = [_GAP] * kept.bit_length()
     for place, index in enumerate(indexes_of(kept)):
@@ -225,8 +232,8 @@ def _described(view: EntryView, index: int, payload: bytes) -> tuple[bytes, byte
 
 
 def _have_one_schema(view: EntryView, indexes: Sequence[int]) -> bool:
-    has_column = view.header.flags & Flag.SCHEMA_VERSIONS
-    return not has_column or len({*map(view.schema_version, indexes)}) == 1
+    has_versions = view.header.flags & Flag.SCHEMA_VERSIONS or isinstance(view, Unprefixed)
+    return not has_versions or len({*map(view.schema_version, indexes)}) == 1
 
 
 def _batch_fields(view: EntryView, index: int) -> dict[str, Any]:
