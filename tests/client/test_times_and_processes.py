@@ -10,7 +10,6 @@ import pytest
 
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
-from magnetar.sending import send_options
 from magnetar.sync import Client
 from magnetar.wire import user_agent
 from tests.client.one_message import send_one
@@ -52,16 +51,13 @@ def test_a_seek_goes_to_a_datetime(client, partitions):
             consumer.seek(datetime.min.replace(tzinfo=UTC))
 
 
-def test_a_delivery_time_in_seconds_gives_one_warning(client, caplog):
-    send_options._warn_of_seconds.cache_clear()
+def test_a_delivery_time_in_seconds_is_refused(client):
     with client.create_producer("t") as producer:
-        for time_ms in (0, 1_800_000_000_000):
+        for time_ms in (0, 1, 1_800_000_000_000):
             producer.send(b"", deliver_at=time_ms)
-        assert "1970" not in caplog.text
-        for _ in range(2):
-            producer.send(b"", deliver_at=1_800_000_000)
 
-    assert caplog.text.count("deliver_at is a time in 1970") == 1
+        with pytest.raises(InvalidArgument, match="probably in seconds"):
+            producer.send(b"", deliver_at=1_800_000_000)
 
 
 def test_statistics_name_the_process_and_host_of_a_client(url, monkeypatch, capsys):

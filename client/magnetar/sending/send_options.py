@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import logging
 import math
 from collections.abc import Mapping
 from datetime import datetime, timedelta
-from functools import cache
 from math import ceil
 
 from magnetar.abridge import quoted
@@ -18,9 +16,8 @@ from magnetar.sending.batch import Options
 
 MAX_TIME_MS = 2**63 - 1
 MAX_PRIORITY = 255
-END_OF_1970_MS = 365 * 86_400_000
-
-_log = logging.getLogger(__name__)
+TIMES_IN_SECONDS = range(10**9, 10**10)
+"""The years 2001 to 2286 in seconds. As milliseconds, they would deliver a message at once."""
 
 
 class BinaryKey(str):
@@ -116,8 +113,11 @@ def due_ms(
     invalid.
     """
     deliver_at = as_epoch_ms(deliver_at)
-    if isinstance(deliver_at, int) and 0 < deliver_at < END_OF_1970_MS:
-        _warn_of_seconds()
+    if isinstance(deliver_at, int) and deliver_at in TIMES_IN_SECONDS:
+        raise InvalidArgument(
+            f"the delivery time {deliver_at} is in 1970, so it is probably in seconds; give"
+            " milliseconds since the epoch, or 0 to deliver at once"
+        )
     if deliver_after is not None:
         if deliver_at is not None:
             raise InvalidArgument("give deliver_at or deliver_after, not both")
@@ -129,15 +129,6 @@ def due_ms(
             )
     # In an entry 0 stands for "at once".
     return None if deliver_at is None else max(_time_ms(deliver_at), 1)
-
-
-@cache
-def _warn_of_seconds() -> None:
-    """Warn once in a process."""
-    _log.warning(
-        "deliver_at is a time in 1970, so the message is delivered at once; give a datetime, or"
-        " milliseconds since the epoch instead of seconds"
-    )
 
 
 def _is_tag(text: object) -> bool:
