@@ -7,6 +7,7 @@ The hierarchy is::
     │   ├── InvalidTopicName
     │   ├── MessageTooLarge
     │   ├── IncompatibleSchema     the topic's schema or policy refuses this schema
+    │   ├── SequenceConflict       the sequence id was skipped, or belongs to another message
     │   └── InvalidFrame           data violates the protocol or the stored format
     ├── InvalidPayload             a message does not match the consumer's schema
     ├── NotSupported               not available in this version or configuration
@@ -86,6 +87,13 @@ class MessageTooLarge(InvalidArgument):
 
 class IncompatibleSchema(InvalidArgument):
     """The topic refuses the schema, or requires one. The message names the field and the policy."""
+
+
+class SequenceConflict(InvalidArgument):
+    """The message is not stored, because higher or equal sequence ids of its producer name are.
+
+    It repeats none of those messages. Send it with a higher id, or under another producer name.
+    """
 
 
 class InvalidFrame(InvalidArgument):

@@ -29,8 +29,8 @@ class _FromCluster:
 class MessageId(_FromCluster):
     """The position of a message in a topic. Ids of the same partition are totally ordered.
 
-    Sending a duplicate returns the id of the original message. If the broker no longer remembers
-    where it stored the original, the returned id has an `entry_id` of -1.
+    Sending a message again with its sequence id returns the id of the original, or else an id that
+    is `taken_for_repeat`.
 
     Attributes:
         partition: The partition's index, or -1 if the topic is not partitioned.
@@ -48,6 +48,14 @@ class MessageId(_FromCluster):
     """The position before the first message of any topic."""
     latest: ClassVar[MessageId]
     """The position after the last message of any topic."""
+
+    @property
+    def taken_for_repeat(self) -> bool:
+        """Whether the broker has dropped the message for its sequence id, without comparing it.
+
+        The broker no longer has the original, or has forgotten its position. The `entry_id` is -1.
+        """
+        return self.ledger_id == 0 and self.entry_id == -1
 
     def serialize(self) -> bytes:
         """Return the id as bytes, which every later version can read with `deserialize`."""

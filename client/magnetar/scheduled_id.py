@@ -20,8 +20,8 @@ class ScheduledId:
     This id is not a position in the topic. When the message is delivered, it gets a `MessageId` and
     keeps this id as `Message.scheduled_id`.
 
-    Sending a duplicate returns the id of the original message. If the broker no longer remembers
-    where it stored the original, the returned id has an `entry_id` of -1.
+    Sending a message again with its sequence id returns the id of the original, or else an id that
+    is `taken_for_repeat`.
 
     Attributes:
         partition: The partition's index, or -1 if the topic is not partitioned.
@@ -34,6 +34,14 @@ class ScheduledId:
     ledger_id: int
     entry_id: int
     batch_index: int
+
+    @property
+    def taken_for_repeat(self) -> bool:
+        """Whether the broker has dropped the message for its sequence id, without comparing it.
+
+        The broker no longer has the original, or has forgotten its position. The `entry_id` is -1.
+        """
+        return self.ledger_id == 0 and self.entry_id == -1
 
     def serialize(self) -> bytes:
         """Return the id as bytes, which every later version can read with `deserialize`."""

@@ -447,4 +447,18 @@ CATALOG = (
         steps=("leave_kafka_topic", "unload"),
         symptom="has lost its offset",
     ),
+    Mutant(
+        "repeat_not_compared",
+        "I1: a message is confirmed because its sequence id is in the range of a stored batch",
+        (
+            Change(
+                "broker/topic/publishing/producer_session.py",
+                "self.compares_repeats = access.compares_repeats",
+                "self.compares_repeats = False",
+            ),
+        ),
+        sites=1,
+        steps=("publish_with_used_id",),
+        symptom="was confirmed with the id of another message",
+    ),
 )

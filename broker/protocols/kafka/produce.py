@@ -72,6 +72,7 @@ _ACCESS: Final = Access(
     has_generated_name=True,
     at_leader=True,
     is_strict=True,
+    compares_repeats=False,
     limits_payloads=lambda policies: not produce_rules(policies).has_own_max,
 )
 _NO_CONTENT: Final = memoryview(b"")

@@ -229,6 +229,7 @@ class Producer:
             checks_quota=True,
             is_unencrypted=not request.encrypted,
             stops_at_refusal=True,
+            compares_repeats=False,
         )
         schema = schema_of(request.schema)
         principal = self._producers.login.principal_for(self)

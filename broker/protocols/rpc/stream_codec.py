@@ -195,7 +195,7 @@ class ReceiptsEncoder:
     def encode(self, receipts: Sequence[Receipt]) -> bytes:
         """Return what `receipts_frame` would."""
         receipt = receipts[0]
-        if len(receipts) > 1 or receipt.error or receipt.parts or receipt.scheduled:
+        if len(receipts) > 1 or receipt.first_ordinal < 0 or receipt.error:
             return receipts_frame(receipts)
         encoded = self._receipt
         encoded.first_sequence_id = receipt.first_sequence_id
@@ -220,6 +220,14 @@ def receipts_frame(receipts: Sequence[Receipt]) -> bytes:
         for first, count, ledger_id, entry_id in receipt.parts:
             encoded.parts.add(
                 first_sequence_id=first, count=count, ledger_id=ledger_id, entry_id=entry_id
+            )
+        for run in receipt.repeats:
+            encoded.repeats.add(
+                first_sequence_id=run.first_sequence_id,
+                count=run.messages,
+                ledger_id=run.ledger_id,
+                entry_id=run.entry_id,
+                first_index=run.first_index,
             )
         if receipt.error is not None:
             encoded.error.CopyFrom(error_of(receipt.error))

@@ -296,7 +296,7 @@ def _has_too_many_names(topic: Topic) -> bool:
 
 
 def _may_lose_messages(topic: Topic, now_ms: int) -> bool:
-    return bool(topic.publishing.duplicates) or any(
+    return any(
         is_suspicious(tag, now_ms)
         for subscription in topic.state.subscriptions.values()
         for tag in subscription.skipped_tags()

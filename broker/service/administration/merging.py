@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from broker.topic.lag_meter import sum_of_lags
-from broker.topic.publishing.duplicates import DIFFERENT
+from broker.topic.publishing.duplicates import SAME
 from magnetar.admin.topic_values import (
     Blocked,
     CompactionStats,
@@ -147,7 +147,7 @@ def _sum_of_duplicates(partitions: Sequence[TopicStats]) -> tuple[DuplicateStats
             by_name.setdefault(one.producer_name, []).append(one)
     return tuple(
         replace(
-            max(parts, key=lambda x: (x.payloads == DIFFERENT, x.last_time_ms - x.since_ms)),
+            max(parts, key=lambda x: (x.payloads != SAME, x.last_time_ms - x.since_ms)),
             messages=sum(one.messages for one in parts),
         )
         for parts in by_name.values()

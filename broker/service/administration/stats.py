@@ -50,7 +50,6 @@ async def topic_stats(
 ) -> TopicStats:
     """Return the statistics of a loaded topic. `owner` is this broker's id."""
     topic.holds.refresh()
-    duplicates = await topic.publishing.duplicates.stats()
     holds = await topic.backlogs.read_stats()
     log, record = topic.log.managed, topic.log.managed.record
     subscriptions = _subscriptions(topic, now_s)
@@ -100,7 +99,7 @@ async def topic_stats(
         groups=_groups(lags.groups_of(topic)),
         mqtt=mqtt.stats() if (mqtt := topic.features.get(Mqtt)) else None,
         holds=holds,
-        duplicates=duplicates,
+        duplicates=topic.publishing.duplicates.stats(),
         idle_producer_names=count_idle_names(topic),
         queue=queues.own.queue.name
         if (queues := topic.features.get(Queues)) and queues.own

@@ -73,7 +73,6 @@ class Code(StrEnum):
     GROUP_LAGS = auto()
     MESSAGES_HELD = auto()
     MESSAGES_DROPPED = auto()
-    DUPLICATES_DROPPED = auto()
     PRODUCER_NAMES = auto()
     COMPACTION_FAILING = auto()
     OFFLOAD_FAILING = auto()

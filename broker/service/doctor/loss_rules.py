@@ -7,49 +7,18 @@ from typing import Final
 
 from broker.selector.tags import parse_tags
 from broker.service.doctor.findings import (
-    NOTE,
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
-from broker.topic.publishing.duplicates import DIFFERENT, SAME
 from magnetar.abridge import quoted
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import SkippedTag, TopicStats
 
-ONLY_DUPLICATES_MS: Final = 30_000
-"""How long a producer may send nothing but duplicates. Resending after a failure is shorter."""
 SKIPPED_MS: Final = 3_600_000
 """The age up to which a skipped message is reported."""
-
-
-def of_duplicates(stats: TopicStats, now_ms: int) -> Iterator[Finding]:
-    """Yield a finding for each producer that does more than resend messages after a failure."""
-    name = short_name(stats.topic)
-    for one in stats.duplicates:
-        run_ms = one.last_time_ms - one.since_ms
-        if one.payloads == DIFFERENT:
-            cause = "it reuses sequence ids for new payloads"
-        elif run_ms >= ONLY_DUPLICATES_MS:
-            cause = f"it has sent only stored sequence ids for {duration(run_ms / 1000)}"
-            cause += ", with the same payloads" if one.payloads == SAME else ""
-        else:
-            continue
-        yield Finding(
-            NOTE if one.payloads == SAME else WARNING,
-            Code.DUPLICATES_DROPPED,
-            f"deduplication drops the messages of producer {quoted(one.producer_name)} on {name}:"
-            f" {cause} (it sent {one.sequence_id}, and the highest stored is"
-            f" {one.highest_sequence_id})",
-            f"{counted(one.messages, 'message')} confirmed but not stored; the last was"
-            f" {duration((now_ms - one.last_time_ms) / 1000)} ago",
-            "unless it repeats messages on purpose, let its sequence ids keep growing across"
-            " restarts, leave out the producer name, or turn the policy deduplication off",
-            magnetar("admin policies effective", topic=name),
-        )
 
 
 def is_suspicious(skipped: SkippedTag, now_ms: int) -> bool:

@@ -48,7 +48,6 @@ def of_topic(stats: TopicStats, now_ms: int, is_partial: bool) -> Iterator[Findi
     found += _of_mqtt(stats)
     found += _of_producer_names(stats)
     found += offload_rules.of_topic(stats)
-    found += loss_rules.of_duplicates(stats, now_ms)
     found += loss_rules.of_skipped_tags(stats, now_ms)
     transactions = OpenTransactions(stats, now_ms)
     found += transactions.findings()

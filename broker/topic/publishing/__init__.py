@@ -11,8 +11,10 @@
 - `turn`: what all topics share within a turn of the event loop.
 - `own_producer`: batches and stores messages that a broker publishes on behalf of its clients.
 - `producer_admission`: decides which producers may connect, such as only one exclusive producer.
-- `resends`: answers a duplicate batch with the message ids of the original.
-- `duplicates`: counts dropped duplicates, and notices reused sequence ids.
+- `resends`: answers a batch with used sequence ids, with the original's message ids or an error.
+- `originals`: reads the stored batches with those ids.
+- `comparison`: decides which messages are repeats.
+- `duplicates`: counts the repeats.
 - `unordered_ids`: deduplicates producers whose sequence ids do not always increase.
 - `renumbering`: notices that such a producer numbers its messages anew.
 - `strict_ids`: checks the sequence numbers of idempotent producers.

@@ -59,5 +59,5 @@ class Batch(Receipt):
         self.error = None
         self.settled = self.scheduled = self.is_plain = False
         self.request_id = ""
-        self.parts = ()
+        self.parts = self.repeats = ()
         self.waiting: list[Callable[[Position], None]] = []

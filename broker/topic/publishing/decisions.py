@@ -15,11 +15,10 @@ from broker.topic.publishing.appending import Appending
 from broker.topic.publishing.backpressure import Backpressure
 from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.delayed_intake import Intake, Verdict
-from broker.topic.publishing.duplicates import Duplicates
-from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
+from broker.topic.publishing.host import PublishingHost, PublishingState
 from broker.topic.publishing.message_policies import is_encrypted, unencrypted_error
 from broker.topic.publishing.producer_session import ProducerSession
-from broker.topic.publishing.resends import settle_if_known
+from broker.topic.publishing.resends import Resends
 from broker.topic.publishing.throttle import PublishThrottle
 from magnetar.entry import Flag, transaction_of
 from magnetar.errors import (
@@ -30,7 +29,6 @@ from magnetar.errors import (
     NotSupported,
     TransactionAborted,
 )
-from magnetar.runtime.clock import Clock
 
 
 class Decisions:
@@ -46,8 +44,7 @@ class Decisions:
         delayed: Intake,
         throttle: PublishThrottle,
         backpressure: Backpressure,
-        clock: Clock,
-        counters: TopicCounters,
+        resends: Resends,
     ) -> None:
         self._host = host
         self._tenant = host.tenant_quota
@@ -59,8 +56,7 @@ class Decisions:
         self._throttle = throttle
         self._backpressure = backpressure
         self._held = backpressure.held
-        self._counters = counters
-        self.duplicates = Duplicates(log, clock)
+        self._resends = resends
 
     def submit(self, batch: Batch) -> None:
         """Take a batch whose size and format are checked."""
@@ -137,15 +133,8 @@ class Decisions:
         """Return whether a batch is to be appended. Any other gets its receipt now or later."""
         session = batch.session
         source = session.source
-        try:
-            if (self._host.policies.deduplication or session.is_strict) and settle_if_known(
-                session, batch, source, batch.body, batch.header
-            ):
-                self._counters.duplicate_batches += 1
-                self.duplicates.add(source, batch.body, batch.header)
-                return False
-        except InvalidArgument as error:
-            self._refuse(batch, error)
+        resends = self._resends
+        if (self._host.policies.deduplication or session.is_strict) and resends.take(batch, source):
             return False
         if self._refuses(batch):
             return False
@@ -182,10 +171,7 @@ class Decisions:
             return
         self._backpressure.reset_credit()
         self._appending.storage.appended()
-        if verdict is Verdict.KNOWN:
-            self._counters.duplicate_batches += 1
-            self.duplicates.add(session.source_for(delayed=True), batch.body, batch.header)
-        elif self._tenant.max_storage_bytes and batch.error is None:
+        if verdict is Verdict.NEW and self._tenant.max_storage_bytes:
             self._tenant.storage_bytes += len(batch.body)
 
     def _refuses(self, batch: Batch) -> bool:

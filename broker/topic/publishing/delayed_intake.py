@@ -8,7 +8,7 @@ from enum import Enum
 from broker.api.half_messages import is_held
 from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.message_policies import check_delay
-from broker.topic.publishing.resends import settle_if_known
+from broker.topic.publishing.resends import Resends
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import BatchInFlight
 from broker.topic.state.schedule_positions import SchedulePositions
@@ -27,7 +27,7 @@ class Verdict(Enum):
     NEW = "new"
     """The batch is being written."""
     KNOWN = "known"
-    """The batch is a duplicate, and gets the original receipt."""
+    """The batch has used sequence ids, and gets the original receipt or an error."""
     REFUSED = "refused"
     """The topic is not accepting messages, and the producer gets an error."""
 
@@ -40,11 +40,13 @@ class Intake:
         schedule: Schedule,
         positions: SchedulePositions,
         clock: Clock,
+        resends: Resends,
         on_stored: Callable[[Sequence[Batch]], object],
     ) -> None:
         self._schedule = schedule
         self._positions = positions
         self._clock = clock
+        self._resends = resends
         self._on_stored = on_stored
 
     def in_flight(self, producer_name: str) -> BatchInFlight | None:
@@ -64,7 +66,6 @@ class Intake:
         Raises InvalidArgument or NotSupported if the batch cannot be scheduled.
         """
         session = batch.session
-        header = batch.header
         content: Buffer = batch.body
         times_ms = delivery_times(content)
         if min(times_ms) < 0:  # negative values are delays from now
@@ -76,7 +77,7 @@ class Intake:
             content = with_delivery_times(content, times_ms)
         batch.scheduled = True
         source = self._positions.sources.counterpart(session.source)
-        if deduplicated and settle_if_known(session, batch, source, content, header):
+        if deduplicated and self._resends.take(batch, source):
             return Verdict.KNOWN
         if refuses():
             return Verdict.REFUSED

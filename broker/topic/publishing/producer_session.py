@@ -40,6 +40,7 @@ class ProducerSession:
         "barred",
         "client",
         "closed",
+        "compares_repeats",
         "drops_waiting",
         "grant",
         "has_delayed",
@@ -120,6 +121,7 @@ class ProducerSession:
         """Whether the batches that are `held` or wait for the publish rate are dropped too."""
         self.stops_at_refusal = access.stops_at_refusal
         self.is_strict = access.is_strict
+        self.compares_repeats = access.compares_repeats
         self.host = self.protocol = ""
         self.client: ClientInfo | None = None
         self.is_counted = True

@@ -21,11 +21,13 @@ from broker.topic.publishing.appending import Appending
 from broker.topic.publishing.backpressure import Backpressure
 from broker.topic.publishing.decisions import Decisions
 from broker.topic.publishing.delayed_intake import Intake
+from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
 from broker.topic.publishing.message_policies import unencrypted_error
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import Renumbering
+from broker.topic.publishing.resends import Resends
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.publishing.turn import PublishTurn
@@ -111,7 +113,9 @@ class Publishing:
             counters=counters,
             decide=lambda batch: self._decisions.submit(batch),
         )
-        self.delayed = Intake(schedule, state.schedule, clock, self.appending.count)
+        self.duplicates = Duplicates(clock, counters)
+        self._resends = Resends(log, schedule, self.appending, self.backpressure, self.duplicates)
+        self.delayed = Intake(schedule, state.schedule, clock, self._resends, self.appending.count)
         self._decisions = Decisions(
             host=host,
             log=log,
@@ -120,10 +124,8 @@ class Publishing:
             delayed=self.delayed,
             throttle=self.throttle,
             backpressure=self.backpressure,
-            clock=clock,
-            counters=counters,
+            resends=self._resends,
         )
-        self.duplicates = self._decisions.duplicates
         self.traffic = self.appending.traffic
 
     @property
@@ -392,6 +394,7 @@ class Publishing:
         if session.has_router or (session.layout is None and not session.may_send_dead_letters):
             self.own_routing_ended_ms = self._clock.wall_ms()
         self._decisions.drop_held(session)
+        self._resends.drop(session)
         self.throttle.leave(session)
         if expected:
             self.admission.reserve(session.grant, self._limits.exclusive_return_s)

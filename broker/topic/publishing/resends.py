@@ -1,77 +1,201 @@
-"""Answers duplicate batches with the message ids under which they were first stored."""
+"""Answers the batches whose sequence ids are not above those that their producer name has used.
+
+Such a batch is read against the stored ones, so an ordinary batch costs nothing here. A repeat gets
+the message ids of its original, and any other message an error. If the original is deleted or
+forgotten, the message is taken for a repeat, and its receipt has no position.
+"""
 
 from __future__ import annotations
 
-from broker.api.requests import Receipt
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.publishing.appending import Appending
+from broker.topic.publishing.backpressure import Backpressure
+from broker.topic.publishing.batch import Batch
+from broker.topic.publishing.comparison import Comparison
+from broker.topic.publishing.duplicates import Duplicates
+from broker.topic.publishing.originals import Originals
 from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
-from magnetar.entry import EntryHeader, EntryView, Flag
-from magnetar.errors import SequenceOverlap
-from magnetar.runtime.network import Buffer
+from magnetar.entry import EntryHeader, EntryView, transaction_of
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidFrame,
+    MagnetarError,
+    NotSupported,
+    SequenceConflict,
+    SequenceOverlap,
+)
+
+_log = logging.getLogger(__name__)
 
 
-def settle_if_known(
-    session: ProducerSession, receipt: Receipt, source: Source, batch: Buffer, header: EntryHeader
-) -> bool:
-    """Return whether the batch is a duplicate, and if so complete its receipt.
+@dataclass(slots=True)
+class _Resend:
+    batch: Batch
+    body: bytes
+    highest: int
+    """The highest sequence id that was in use when the batch arrived."""
+    stored: list[StoredBatch] | None = None
+    """The remembered batches with its ids, or None while one of them is being written."""
+    remembered_from: int = 0
 
-    If the original batch is still being written, the receipt waits for that write. Raises
-    InvalidArgument if this batch was rejected earlier and the producer's later batches are already
-    stored.
-    """
-    first, last = header.first_sequence_id, header.last_sequence_id
-    if first > source.last_pushed or not header.deduplicated:
-        return False
-    ids = None
-    if last - first + 1 != header.count and not header.flags & Flag.FOREIGN:
-        view = EntryView(batch, verify=False)
-        ids = [view.sequence_id(index) for index in range(view.count)]
-    try:
-        known = source.check(first, last, ids)
-    except SequenceOverlap as error:
-        session.bar(receipt)
-        overlap = error
-        if source.in_flight:
-            # Respond only when the overlap is durable, since the producer then drops that part.
-            source.in_flight[-1].waiting.append(
-                lambda _place: _settle(session, receipt, source, header, overlap)
-            )
+
+@dataclass(slots=True)
+class _Queue:
+    """One producer's resends, oldest first. Their bytes count as the topic's pending bytes."""
+
+    resends: deque[_Resend] = field(default_factory=deque)
+    task: asyncio.Task[None] | None = None
+
+
+class Resends:
+    """One topic's batches that may repeat stored messages."""
+
+    def __init__(
+        self,
+        log: TopicLog,
+        schedule: Schedule,
+        appending: Appending,
+        backpressure: Backpressure,
+        duplicates: Duplicates,
+    ) -> None:
+        self._log = log
+        self._schedule = schedule
+        self._refuse = appending.refuse
+        self._backpressure = backpressure
+        self._duplicates = duplicates
+        self._queues: dict[ProducerSession, _Queue] = {}
+
+    def take(self, batch: Batch, source: Source) -> bool:
+        """Return whether the batch has a used sequence id, and if so complete its receipt.
+
+        If an original is still being written, the receipt waits for that write.
+        """
+        if not 0 <= batch.first <= source.last_pushed:
+            return False
+        session = batch.session
+        resend = _Resend(batch, batch.body, source.last_pushed)
+        if batch.last > resend.highest:
+            session.bar(batch)
+        if session.compares_repeats:
+            self._queues.setdefault(session, _Queue()).resends.append(resend)
+            self._hold(len(resend.body))
+        if (pending := source.last_in_flight_up_to(batch.last)) is None:
+            self._stored(resend, source)
         else:
-            _settle(session, receipt, source, header, overlap)
+            pending.waiting.append(lambda _place: self._stored(resend, source))
         return True
-    if known is None:
-        return False
-    if isinstance(known, StoredBatch):
-        _settle(session, receipt, source, header)
-    else:
-        known.waiting.append(lambda _place: _settle(session, receipt, source, header))
-    return True
 
+    def drop(self, session: ProducerSession) -> None:
+        """Give up the comparisons of a producer whose session has ended."""
+        if (queue := self._queues.pop(session, None)) is not None:
+            if queue.task is not None:
+                queue.task.cancel()
+            self._hold(-sum(len(one.body) for one in queue.resends))
 
-def _settle(
-    session: ProducerSession,
-    receipt: Receipt,
-    source: Source,
-    header: EntryHeader,
-    overlap: SequenceOverlap | None = None,
-) -> None:
-    """Complete the receipt of a duplicate batch with the message ids of the original batch.
+    def _hold(self, size_bytes: int) -> None:
+        backpressure = self._backpressure
+        backpressure.held.set(backpressure.held.size_bytes + size_bytes)
+        backpressure.reset_credit()
+        if size_bytes < 0:
+            backpressure.release_if_below_limit()
 
-    A client derives each message id from the entry id in the receipt and the message's index in the
-    batch. This works only if each message has the same index in the resent batch and the stored
-    batch. Otherwise the receipt lists the stored entries in `parts`.
-    """
-    stored = source.overlapping(header.first_sequence_id, header.last_sequence_id)
-    if overlap is None and len(stored) == 1 and _same_indexes(stored[0], header):
-        session.settle(receipt, stored[0].ledger_id, stored[0].entry_id)
-        return
-    receipt.parts = tuple(
-        (one.first_sequence_id, one.count, one.ledger_id, one.entry_id)
-        for one in stored
-        if one.count == one.last_sequence_id - one.first_sequence_id + 1
-    )
-    session.settle(receipt, error=overlap)
+    def _stored(self, resend: _Resend, source: Source) -> None:
+        batch, session = resend.batch, resend.batch.session
+        resend.stored = source.overlapping(batch.first, min(batch.last, resend.highest))
+        resend.remembered_from = source.remembered_from
+        if (queue := self._queues.get(session)) is not None:
+            if queue.task is None:
+                queue.task = asyncio.get_running_loop().create_task(
+                    self._compare_all(session, queue), name="compare repeats"
+                )
+        elif session.compares_repeats:
+            return  # the session has ended
+        elif resend.stored or batch.first < resend.remembered_from:
+            count = min(batch.count, resend.highest - batch.first + 1)
+            self._confirm(resend, resend.stored, count, is_same=False)
+        else:
+            problem = f"sequence id {batch.first} is below stored ones, but was never stored"
+            self._refuse(batch, SequenceConflict(f"{problem}; send the message with a higher id"))
+
+    async def _compare_all(self, session: ProducerSession, queue: _Queue) -> None:
+        originals, resends = Originals(self._log, self._schedule), queue.resends
+        try:
+            while resends and (stored := resends[0].stored) is not None:
+                await self._compare(resends[0], stored, originals)
+                if session.closed:
+                    return
+                self._hold(-len(resends.popleft().body))
+        except Exception as error:
+            if not isinstance(error, MagnetarError):
+                _log.exception("%s: cannot compare %r", session.topic, session.producer_name)
+            problem = f"cannot compare a batch with the stored one: {error}"
+            session.end(ConnectionFailed(f"{problem}; send it again"), keeps_access=True)
+            return
+        queue.task = None
+        if not resends:
+            del self._queues[session]
+
+    async def _compare(
+        self, resend: _Resend, stored: Sequence[StoredBatch], originals: Originals
+    ) -> None:
+        batch = resend.batch
+        transaction_id = transaction_of(resend.body, batch.header)
+        try:
+            sent = EntryView(resend.body, verify=False)
+            comparison = Comparison(sent, resend.highest, resend.remembered_from)
+            for one in stored:
+                if one.transaction_id == transaction_id:
+                    comparison.add(one, await originals.read(one, delayed=batch.header.delayed))
+                else:
+                    comparison.add_of_other_transaction(one)
+        except (InvalidFrame, NotSupported) as error:
+            self._reject(resend, error)
+            return
+        runs = comparison.runs()
+        if (conflict := comparison.conflict()) is not None:
+            batch.repeats = runs
+            self._reject(resend, conflict)
+            return
+        self._confirm(resend, comparison.whole, comparison.count, is_same=comparison.is_all_same)
+        if batch.entry_id < 0 or len(runs) > 1:
+            batch.repeats = runs
+
+    def _reject(self, resend: _Resend, error: MagnetarError) -> None:
+        self._refuse(resend.batch, error)
+        if resend.batch.last > resend.highest:  # the later batches were dropped without a receipt
+            problem = "a batch was refused; open the stream again, and resend the later ones"
+            resend.batch.session.end(ConnectionFailed(problem), keeps_access=True)
+
+    def _confirm(
+        self, resend: _Resend, stored: Sequence[StoredBatch], count: int, *, is_same: bool
+    ) -> None:
+        """Complete the receipt of `count` repeats with the positions of their originals.
+
+        A client derives each message id from the entry id in the receipt and the message's index in
+        the batch. This works only if each message has the same index in the resent batch and the
+        stored batch. Otherwise the receipt lists the stored entries in `parts`.
+        """
+        batch, session = resend.batch, resend.batch.session
+        self._duplicates.add(session.source, batch.first, count, resend.highest, is_same=is_same)
+        if len(stored) == 1 and _same_indexes(stored[0], batch.header):
+            session.settle(batch, stored[0].ledger_id, stored[0].entry_id)
+            return
+        batch.parts = tuple(
+            (one.first_sequence_id, one.count, one.ledger_id, one.entry_id)
+            for one in stored
+            if one.count == one.last_sequence_id - one.first_sequence_id + 1
+        )
+        is_partial = batch.last > resend.highest
+        session.settle(batch, error=SequenceOverlap(resend.highest) if is_partial else None)
 
 
 def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:

@@ -2,8 +2,8 @@
 
 A *source* is the state of one producer name. A producer's batches arrive in order, so a batch is
 new if its sequence ids are above the last id seen. The producer's latest batches are also
-remembered with their positions. A resent batch therefore gets its original message id, and can be
-told apart from a batch that only partly repeats stored messages.
+remembered with their positions. A batch with lower ids can therefore be compared with the stored
+ones, and gets their message ids if it repeats them.
 
 A topic has one `Deduplication` for its log and one for its schedule of delayed messages, because
 the log and the schedule are written independently. The log's `Deduplication` also tracks producer
@@ -25,7 +25,7 @@ from typing import Protocol
 
 from broker.topic.state.state_records import SourceProgress, StoredBatch
 from ledger.position import Position
-from magnetar.errors import InvalidArgument, ProducerFenced, SequenceOverlap
+from magnetar.errors import InvalidArgument, ProducerFenced
 
 CERTAIN_BATCHES = 1_024
 """The number of remembered batches from which a producer's restored history may be incomplete.
@@ -118,37 +118,16 @@ class Source:
         self._confirmed = deque()
         return count
 
-    def check(
-        self, first: int, last: int, ids: Iterable[int] | None = None
-    ) -> BatchInFlight | StoredBatch | None:
-        """Return the earlier batch that this batch duplicates, or None if this batch is new.
+    @property
+    def remembered_from(self) -> int:
+        """The sequence id from which on every stored batch is among `confirmed`."""
+        if not (confirmed := self.confirmed):
+            return self.last_stored + 1
+        return confirmed[0].first_sequence_id if self.history_truncated else 0
 
-        `first` and `last` are the batch's first and last sequence ids. If the ids have gaps, also
-        pass all of them as `ids`. The result's entry id is -1 if the earlier batch's position is no
-        longer known.
-
-        Raises SequenceOverlap if only the first part of the batch is a duplicate. Raises
-        InvalidArgument if one of its ids was never stored although higher ids were.
-        """
-        pushed = self.last_pushed
-        if first > pushed:
-            return None
-        if last > pushed:
-            self._expect_all(range(first, pushed + 1) if ids is None else ids)
-            raise SequenceOverlap(pushed)
-        for pending in self.in_flight:
-            if pending.first <= first and last <= pending.last:
-                return pending
-        for stored in reversed(self.confirmed):
-            if stored.first_sequence_id <= first and last <= stored.last_sequence_id:
-                return stored
-        self._expect_all(range(first, last + 1) if ids is None else ids)
-        numbered = [pending for pending in self.in_flight if pending.last >= 0]
-        if numbered and last >= numbered[0].first:
-            # Batched differently than before, and partly in flight: the receipt must wait until the
-            # last part is stored.
-            return next(pending for pending in numbered if last <= pending.last)
-        return StoredBatch(first, last, 0, -1)
+    def last_in_flight_up_to(self, sequence_id: int) -> BatchInFlight | None:
+        """Return the newest batch that is being written and has this id or a lower one."""
+        return next((x for x in reversed(self.in_flight) if 0 <= x.first <= sequence_id), None)
 
     def has(self, sequence_id: int, transaction_id: int, *, if_forgotten: bool) -> bool:
         """Return whether a stored or pending batch of this transaction, or of none, covers this id.
@@ -165,34 +144,6 @@ class Source:
             )
         found = self.overlapping(sequence_id, sequence_id)
         return any(one.transaction_id == transaction_id for one in found)
-
-    def _expect_all(self, ids: Iterable[int]) -> None:
-        """Raise InvalidArgument if one of these sequence ids was never stored although higher ids
-        were.
-
-        Ids that are older than the producer's remembered batches may be impossible to check, and
-        are then accepted.
-        """
-        ranges = sorted(
-            [
-                *((one.first_sequence_id, one.last_sequence_id) for one in self.confirmed),
-                *((one.first, one.last) for one in self.in_flight if one.last >= 0),
-            ]
-        )
-        at = 0
-        for number in ids:
-            if number > self.last_pushed or not ranges:
-                return
-            if number < ranges[0][0] and self.history_truncated:
-                continue
-            while at < len(ranges) and ranges[at][1] < number:
-                at += 1
-            if at == len(ranges) or number < ranges[at][0]:
-                raise InvalidArgument(
-                    f"cannot store sequence id {number} of producer {self.name!r}: that id was"
-                    " rejected earlier, and higher ids have been stored since; resend the message"
-                    " with a new sequence id"
-                )
 
     def push(self, batch: BatchInFlight) -> None:
         """Record that this batch is being written."""

@@ -603,8 +603,8 @@ class DuplicateStats:
         since_ms: The time of the first duplicate after that id was stored, in milliseconds since
             the epoch.
         last_time_ms: The time of the last duplicate.
-        payloads: `"different"` if a sampled duplicate had another payload than the stored message
-            with its sequence id, or else `"same"`. Empty if none could be compared.
+        payloads: `"same"` if each was compared with the stored message, and was equal. Empty if
+            some were taken for repeats without a comparison.
     """
 
     producer_name: str

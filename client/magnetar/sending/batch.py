@@ -80,6 +80,7 @@ class StoredPart(NamedTuple):
     messages: int
     ledger_id: int
     entry_id: int
+    first_index: int = 0
 
 
 class Batch:
@@ -104,6 +105,7 @@ class Batch:
         "outcome",
         "participant",
         "payloads",
+        "repeated",
         "reported",
         "schema_version",
         "sent_s",
@@ -145,7 +147,9 @@ class Batch:
         failed.
         """
         self.reported = 0
-        """A bitmap of the messages whose tickets have already raised the batch's error."""
+        """A bitmap of the messages whose tickets have raised the batch's error, or never will."""
+        self.repeated = 0
+        """A bitmap of the messages that are stored, although others in the batch were refused."""
         self.already_stored = 0
         self.stored_parts: tuple[StoredPart, ...] = ()
         self.moved: Sequence[tuple[Batch, int, int]] = ()
@@ -300,11 +304,15 @@ class Batch:
                 return kind(partition, outcome[0], outcome[1], index - self.already_stored)
             return kind(partition, 0, -1, index)
         assert outcome is not None
+        if self.repeated >> index & 1 and (place := self._repeated_place(index)) is not None:
+            return (ScheduledId if self.delayed else new_message_id)(partition, *place)
         self.report(index, 1)
         raise outcome
 
     def error_of(self, first: int, count: int) -> MagnetarError | None:
         """Return the first error so far of `count` messages from the index `first` on, or None."""
+        if self.repeated and not (((1 << count) - 1) << first) & ~self.repeated:
+            return None
         if not self.moved:
             return self.outcome if isinstance(self.outcome, MagnetarError) else None
         errors = (batch.error_of(index, 1) for batch, index, _ in self._moved_of(first, count))
@@ -314,14 +322,19 @@ class Batch:
         first -= self.already_stored
         return self.moved[max(first, 0) : max(first + count, 0)]
 
+    def spare_repeats(self) -> None:
+        """Exempt the messages from the batch's error that the broker has found among its own."""
+        digits = ["01"[self._repeated_place(at) is not None] for at in reversed(range(self.count))]
+        self.repeated = self.reported = int("".join(digits), 2)
+
     def _repeated_place(self, index: int) -> tuple[int, int, int] | None:
         ids = self.sequence_ids
         sequence_id = self.first_sequence_id + index if ids is None else ids[index]
         at = bisect_right(self.stored_parts, sequence_id, key=lambda part: part.first_sequence_id)
         if at:
-            first, messages, ledger_id, entry_id = self.stored_parts[at - 1]
+            first, messages, ledger_id, entry_id, first_index = self.stored_parts[at - 1]
             if sequence_id < first + messages:
-                return ledger_id, entry_id, sequence_id - first
+                return ledger_id, entry_id, first_index + sequence_id - first
         return None
 
     def report(self, first: int, count: int) -> None:

@@ -230,7 +230,9 @@ class Producer(KeptLink, Closable, Generic[Content]):
             partition_key: Selects the partition. Messages with the same key stay in order.
             ordering_key: Replaces `partition_key` as the key that a subscription keeps in order.
             sequence_id: The number by which the broker detects duplicates. It must be above the
-                previous one. The default is the next number.
+                previous one. The default is the next number. If the topic has this id or a higher
+                one from the producer's name, the message fails with `SequenceConflict`, unless it
+                repeats the stored message.
             event_timestamp: An application-defined time, in milliseconds since the epoch.
             deliver_at: Delays the message until this time, a datetime or milliseconds since the
                 epoch. A naive datetime is in local time.
@@ -827,7 +829,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
             self._detached.set()
 
     def _on_receipt(self, receipt: pb.Receipt, error: MagnetarError | None) -> None:
-        parts = _stored_parts(receipt) if receipt.parts else ()
+        parts = _stored_parts(receipt) if receipt.parts or receipt.repeats else ()
         try:
             batch = self._core.receipt(
                 receipt.first_sequence_id,
@@ -848,9 +850,8 @@ class Producer(KeptLink, Closable, Generic[Content]):
     def _report_settled(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
             if isinstance(batch.outcome, MagnetarError) and batch.transaction is None:
-                batch.failure = self._failures.add(
-                    batch.outcome, batch.count or len(batch.payloads)
-                )
+                failed = (batch.count or len(batch.payloads)) - batch.repeated.bit_count()
+                batch.failure = self._failures.add(batch.outcome, failed)
             notify_waiters(batch)
         self._space_waiters.wake()
         if self.on_settled is not None:
@@ -910,8 +911,8 @@ _ACCESS_MODES = {
 
 def _stored_parts(receipt: pb.Receipt) -> list[StoredPart]:
     return [
-        StoredPart(part.first_sequence_id, part.count, part.ledger_id, part.entry_id)
-        for part in receipt.parts
+        StoredPart(one.first_sequence_id, one.count, one.ledger_id, one.entry_id, one.first_index)
+        for one in receipt.repeats or receipt.parts
     ]
 
 

@@ -34,6 +34,7 @@ from magnetar.errors import (
     OperationTimeout,
     ProducerFenced,
     ProducerQueueFull,
+    SequenceConflict,
     SequenceOverlap,
     TopicTerminated,
     TransactionAborted,
@@ -128,12 +129,11 @@ class ProducerCore:
         self._next_sequence_id: int | None = None
         self._last_added = -1
         self._last_acknowledged = -1
-        self._last_timed_out = -1
-        """The highest sequence id of any message that timed out.
+        self._last_spent = -1
+        """The highest sequence id of any message that timed out, or had a SequenceConflict.
 
-        A message that timed out may still have been stored. If a new message reused its sequence
-        id, the broker would drop the new message as a duplicate. Automatic sequence ids therefore
-        continue above this value.
+        A message that timed out may still have been stored, and the broker would refuse a new
+        message with its sequence id. Automatic sequence ids therefore continue above this value.
         """
         self._stored_before = -1
         self.producer_name = ""
@@ -220,9 +220,7 @@ class ProducerCore:
             return batch
         self._free_bytes, self.joined = 0, False
         is_plain = sequence_id is None and not delayed and transaction is None
-        is_next = (
-            self._next_sequence_id is not None and self._next_sequence_id > self._last_timed_out
-        )
+        is_next = self._next_sequence_id is not None and self._next_sequence_id > self._last_spent
         if is_plain and is_next and not self.pending_bytes and size < self._first_bytes:
             return self._add_first(content, options, size)
         if transaction is not None:
@@ -248,8 +246,8 @@ class ProducerCore:
                 )
             raise InvalidArgument(
                 f"invalid sequence id: {sequence_id} is not above the last one, {self._last_added};"
-                " use a higher id. To resend earlier messages, create a new producer with the same"
-                " name"
+                " give a new or late message a higher id. To repeat earlier messages unchanged,"
+                " create a new producer with the same name"
             )
         upcoming = self._upcoming(sequence_id)
         if (
@@ -276,7 +274,7 @@ class ProducerCore:
             and transaction is None
             and batch.sequence_ids is None
             and (batch.first_sequence_id > self._stored_before)
-            and self._last_added >= self._last_timed_out
+            and self._last_added >= self._last_spent
         ):
             eager_bytes = min(self.limits.eager_bytes, self._batch_bytes)
             until_bytes = eager_bytes if batch.size_bytes < eager_bytes else self._batch_bytes
@@ -611,6 +609,10 @@ class ProducerCore:
             return self._settle(batch, (0, -1))
         if isinstance(error, (*LINK_ERRORS, TopicTerminated, ProducerFenced)):
             raise error
+        if isinstance(error, SequenceConflict):
+            self._last_spent = max(self._last_spent, batch.last_sequence_id)
+            batch.spare_repeats()
+            self.acknowledged_messages += batch.repeated.bit_count()
         return self._settle(batch, error)
 
     def _adjust_spacing(self, delay_s: float) -> None:
@@ -747,7 +749,7 @@ class ProducerCore:
         if left is None or left > 0:
             return []
         self._withheld_batches = 0
-        self._last_timed_out = max(self._last_timed_out, self._last_added)
+        self._last_spent = max(self._last_spent, self._last_added)
         self._last_added = self._last_acknowledged
         return self.fail_all(
             OperationTimeout(
@@ -779,10 +781,10 @@ class ProducerCore:
 
     def _added_up_to(self, sequence_id: int) -> None:
         self._last_added = sequence_id
-        self._next_sequence_id = max(sequence_id, self._last_timed_out) + 1
+        self._next_sequence_id = max(sequence_id, self._last_spent) + 1
 
     def _fits(self, batch: Batch, size: int, sequence_id: int | None) -> bool:
-        if self._last_added < self._last_timed_out < self._upcoming(sequence_id):
+        if self._last_added < self._last_spent < self._upcoming(sequence_id):
             return False  # the ids in between would count as stored with this batch
         if batch.size_bytes + size > self._batch_bytes or (
             len(batch.payloads) >= self._batch_messages

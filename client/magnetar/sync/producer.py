@@ -78,6 +78,10 @@ class Producer(Closable, Generic[Content]):
         return self._producer.last_sequence_id
 
     @property
+    def _last_sequence_ids(self) -> dict[int, int]:
+        return self._producer._last_sequence_ids
+
+    @property
     def acknowledged_messages(self) -> int:
         """The number of this producer's messages that are durable."""
         return self._producer.acknowledged_messages

@@ -84,6 +84,8 @@ def _to_exception(error: pb.Error) -> errors.MagnetarError:
         return errors.PartitionNotFound(error.message)
     if error.code == pb.INVALID_ARGUMENT and error.incompatible_schema:
         return errors.IncompatibleSchema(error.message)
+    if error.code == pb.INVALID_ARGUMENT and error.sequence_conflict:
+        return errors.SequenceConflict(error.message)
     kind = _CLASSES.get(error.code)
     if kind is None:
         return errors.ConnectionFailed(f"the broker failed: {error.message}")
@@ -100,5 +102,6 @@ def to_error(exception: BaseException) -> pb.Error:
                 error.last_sequence_id = exception.last_sequence_id
             error.partition_missing = isinstance(exception, errors.PartitionNotFound)
             error.incompatible_schema = isinstance(exception, errors.IncompatibleSchema)
+            error.sequence_conflict = isinstance(exception, errors.SequenceConflict)
             return error
     return pb.Error(code=pb.INTERNAL, message=f"{type(exception).__name__}: {exception}")

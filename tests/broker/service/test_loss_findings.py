@@ -1,4 +1,4 @@
-"""Doctor tells lost messages from resent ones, and misspelled tags from other tags."""
+"""Doctor tells misspelled tags from other tags."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from broker.service.doctor.loss_rules import SKIPPED_MS
 from broker.service.doctor.topic_rules import of_topic
 from broker.topic.log.skipped_tags import MAX_TAGS, SkippedTags
 from magnetar import ConsumerType
-from magnetar.admin.topic_values import DuplicateStats, SubscriptionStats, TopicStats
+from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 
 NOW_MS = 10**9
 TOPIC = "persistent://public/default/orders"
@@ -26,21 +26,6 @@ def skipping(wanted: str, *tags: str | None) -> SubscriptionStats:
         skipped.add(Counter([tag]), NOW_MS, frozenset([wanted]))
     found = skipped.stats(frozenset([wanted]))
     return SubscriptionStats(wanted, ConsumerType.Shared, tags=wanted, skipped_tags=found)
-
-
-@pytest.mark.parametrize(
-    ("payloads", "run_ms", "expected"),
-    [
-        ("different", 0, ["warning"]),
-        ("", 29_999, []),
-        ("", 30_000, ["warning"]),
-        ("same", 29_999, []),
-        ("same", 30_000, ["note"]),
-    ],
-)
-def test_duplicates_are_a_warning_unless_they_look_resent(payloads, run_ms, expected) -> None:
-    dropped = DuplicateStats("export", 5, 1, 30, NOW_MS - run_ms, NOW_MS, payloads)
-    assert severities(duplicates=(dropped,)) == expected
 
 
 @pytest.mark.parametrize(

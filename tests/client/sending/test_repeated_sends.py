@@ -49,10 +49,8 @@ async def test_a_repeated_message_keeps_its_id(first, end, options, reloaded):
             assert await producer.cancel(again[0]) is ScheduleOutcome.CANCELLED
 
 
-@pytest.mark.parametrize(
-    ("repeated", "known"), [([0, 2, 4], True), ([2, 4], False), ([0, 4], False)]
-)
-async def test_part_of_a_batch_with_gaps_never_gets_the_id_of_another_message(repeated, known):
+@pytest.mark.parametrize("repeated", [[0, 2, 4], [2, 4], [0, 4]])
+async def test_part_of_a_batch_with_gaps_never_gets_the_id_of_another_message(repeated):
     async def send(numbers):
         async with await here.client.create_producer("t", "p") as producer:
             tickets = {one: producer.send(b"x", sequence_id=one) for one in numbers}
@@ -61,7 +59,7 @@ async def test_part_of_a_batch_with_gaps_never_gets_the_id_of_another_message(re
     async with place() as here:
         ids, again = await send([0, 2, 4]), await send(repeated)
 
-    assert again == ids if known else {one.entry_id for one in again.values()} == {-1}
+    assert again == {number: ids[number] for number in repeated}
 
 
 async def test_details_are_not_stored_while_an_older_broker_runs():

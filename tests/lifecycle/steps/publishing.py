@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
+from functools import partial
 
 from magnetar import ProducerAccessMode, ScheduleOutcome
-from magnetar.errors import MagnetarError
+from magnetar.errors import MagnetarError, SequenceConflict
 from tests.lifecycle.model import Topic
 from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import open_topics, step
@@ -92,6 +94,34 @@ async def publish_repeated(world: World, topic: Topic) -> None:
             )
     twice = [number for number in topic.imported if copies[number] > 1]
     require(not twice, MANUAL, f"the repeated import has stored twice: {listed(twice)}")
+
+
+@step(1.5, open_topics)
+async def publish_with_used_id(world: World, topic: Topic) -> None:
+    """Send a new message with a sequence id that an earlier producer has skipped or used."""
+    *numbers, late = world.new_messages(topic, 8)
+    name, used_id = f"outbox-{late}", world.random.randrange(2 * len(numbers) - 1)
+    async with world.client(PRODUCER) as client:
+        create = partial(client.create_producer, full(topic), name, send_timeout_millis=0)
+        async with await create() as producer:
+            ids = await asyncio.gather(
+                *(world.send(producer, one, sequence_id=2 * at) for at, one in enumerate(numbers))
+            )
+        world.model.confirm(topic, numbers)
+        if world.chance(0.5):
+            await world.admin.topics.unload(full(topic))
+        async with await create() as producer:
+            try:
+                result = await world.send(producer, late, sequence_id=used_id)
+            except SequenceConflict:
+                result = None
+    if result is None or result.taken_for_repeat:
+        topic.sent.remove(late)
+    else:  # its partition had only lower ids
+        entries = {(one.ledger_id, one.entry_id) for one in ids}
+        is_stored = (result.ledger_id, result.entry_id) not in entries
+        require(is_stored, SEND, f"message {late} was confirmed with the id of another message")
+        world.model.confirm(topic, [late])
 
 
 @step(3, open_topics)

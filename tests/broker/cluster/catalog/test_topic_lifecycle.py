@@ -198,7 +198,7 @@ async def test_a_truncated_topic_forgets_neither_sources_nor_ordinals() -> None:
     async with world() as made:
         node = await made.broker()
         publisher = await Publisher.open(node, "p")
-        first = await publisher.publish(b"1", b"2", b"3")
+        await publisher.publish(b"1", b"2", b"3")
         await node.broker.lifecycle.truncate(TOPIC)
         await made.kill(node)
 
@@ -207,7 +207,7 @@ async def test_a_truncated_topic_forgets_neither_sources_nor_ordinals() -> None:
 
         assert again.session.last_sequence_id == 2
         known = await again.publish(b"1", b"2", b"3", first=0)
-        assert (known.ledger_id, known.entry_id) == (first.ledger_id, first.entry_id)
+        assert known.entry_id == -1
         assert (await other.topic()).log.end_ordinal == 3
 
 

@@ -123,7 +123,7 @@ def test_no_new_batch_is_taken_for_a_duplicate_however_the_ids_interleave(seed):
             highest = numbers[-1] if seed % 2 else numbers[0]  # not every client sends it
             found = ids.range_of(source, numbers[0], highest, len(numbers))
             if found is not None:
-                assert source.check(*found) is None
+                assert found[0] > source.last_pushed
                 source.last_pushed = found[1]
                 source.in_flight.clear()
                 source.store(*found, 1, 1, keep=3)

@@ -119,7 +119,31 @@ async def test_a_request_that_was_overtaken_is_not_taken_for_a_duplicate():
         await refused(late, "INVALID_ARGUMENT", "sequence id 4")
         messages = b"4", {"deliver_after_ms": 3_600_000}, b"6"
         mixed = two.far.publish(*messages, producer_name="till", sequence_id=4)
-        await refused(mixed, "ABORTED", "were stored: [1, 2]")
+        await refused(mixed, "ABORTED", "were stored: [1]")
+        assert await two.stored() == [b"5"]
+
+
+@PARTITIONS
+async def test_a_request_with_another_payload_for_a_stored_id_stores_nothing(partitions):
+    async with pair() as two:
+        await two.create(partitions)
+        await two.far.publish(b"monday", producer_name="till", sequence_id=0)
+
+        call = two.near.publish(b"tuesday", b"new", producer_name="till", sequence_id=0)
+
+        await refused(call, "INVALID_ARGUMENT", "another payload")
+        assert await two.stored() == [b"monday"]
+
+
+async def test_a_retry_that_cannot_be_compared_has_no_message_id():
+    async with pair() as two:
+        await two.create()
+        await two.far.publish(b"monday", producer_name="till", sequence_id=0)
+        await two.admin.topics.truncate(TOPIC)
+
+        [result] = await two.far.publish(b"tuesday", producer_name="till", sequence_id=0)
+
+        assert (result.message_id, result.duplicate) == ("", True)
 
 
 async def test_an_idempotent_publish_needs_deduplication():

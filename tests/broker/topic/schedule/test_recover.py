@@ -175,7 +175,7 @@ async def test_a_resend_is_known_after_the_checkpoint_alone() -> None:
     async with world() as made:
         first = await made.broker("b1")
         publisher = await Publisher.open(first, "p")
-        before = await schedule(publisher, (b"a", 1))
+        await schedule(publisher, (b"a", 1))
         await until_stored(first, 1)
         topic = await first.topic()
         await topic.write_checkpoint()
@@ -187,7 +187,7 @@ async def test_a_resend_is_known_after_the_checkpoint_alone() -> None:
         await settle()
 
         assert freed == ()
-        assert place_of(before) == place_of(after)
+        assert (after.error, after.entry_id) == (None, -1)
         assert len(await until_stored(second, 1)) == 1
 
 

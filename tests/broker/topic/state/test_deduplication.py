@@ -5,11 +5,8 @@ from __future__ import annotations
 import pickle
 from types import SimpleNamespace
 
-import pytest
-
 from broker.topic.state.deduplication import PACK_AFTER_MS, Deduplication
 from broker.topic.state.state_records import StoredBatch
-from magnetar.errors import InvalidArgument, SequenceOverlap
 
 
 def push(source, first: int, last: int):
@@ -30,34 +27,21 @@ def test_known_batches_come_back_with_their_ids() -> None:
     source = sources.open("p", 1)
     flying = push(source, 6, 9)
 
-    assert source.check(10, 10) is None
-    assert source.check(7, 8) is flying
-    assert source.check(4, 4) == StoredBatch(4, 4, 1, 4)
-    assert source.check(0, 0) == StoredBatch(0, 0, 0, -1)
-    assert source.check(5, 7) is flying  # cut differently: stored once its last part is
-    with pytest.raises(SequenceOverlap):
-        source.check(9, 10)
+    assert source.last_in_flight_up_to(5) is None
+    assert source.last_in_flight_up_to(6) is source.last_in_flight_up_to(10) is flying
+    assert source.overlapping(4, 4) == [StoredBatch(4, 4, 1, 4)]
+    assert source.overlapping(0, 2) == []
 
 
-def test_what_was_refused_is_not_taken_for_stored() -> None:
+def test_no_id_counts_as_forgotten_while_all_batches_are_remembered() -> None:
     sources = Deduplication(remembered_batches=10, automatic_sources=10)
     source = sources.open("p", 0)
-    for first, last in ((2, 3), (6, 9)):
-        sources.stored(source, push(source, first, last), 1, first)
-    push(source, 12, 20)  # in flight
+    sources.stored(source, push(source, 2, 3), 1, 0)
 
-    for first, last in ((0, 1), (4, 5), (1, 2), (3, 6), (5, 12), (10, 11), (11, 12), (11, 25)):
-        with pytest.raises(InvalidArgument, match="was rejected earlier, and higher ids have"):
-            source.check(first, last)
-    assert source.check(7, 8) == StoredBatch(6, 9, 1, 6)
-    assert source.check(2, 9, [2, 3, 6, 9]) == StoredBatch(2, 9, 0, -1)
-    with pytest.raises(InvalidArgument):
-        source.check(2, 9, [2, 4, 9])
-    with pytest.raises(SequenceOverlap):
-        source.check(12, 25)
+    assert source.remembered_from == 0
 
 
-def test_what_is_forgotten_counts_as_stored_at_every_owner() -> None:
+def test_every_owner_knows_which_ids_are_forgotten() -> None:
     sources = Deduplication(remembered_batches=3, automatic_sources=10)
     stored_up_to(sources, "p", 9)
     successor = Deduplication(remembered_batches=3, automatic_sources=10)
@@ -65,9 +49,7 @@ def test_what_is_forgotten_counts_as_stored_at_every_owner() -> None:
         successor.restore(progress)
 
     for one in (sources, successor):
-        source = one.open("p", 1)
-        assert source.check(0, 0) == StoredBatch(0, 0, 0, -1)
-        assert source.check(5, 8) == StoredBatch(5, 8, 0, -1)
+        assert one.open("p", 1).remembered_from == 7
 
 
 def test_changes_and_snapshots_make_the_same_map() -> None:
@@ -145,5 +127,5 @@ def test_a_producer_that_has_gone_takes_little_memory_and_keeps_its_batches() ->
     assert sources.snapshot() == before
     assert len(pickle.dumps(source)) < 10_000
     sources.stored(source, push(source, 1_000, 1_000), 2, 0)
-    assert source.check(4, 4) == StoredBatch(4, 4, 1, 4)
+    assert source.overlapping(4, 4) == [StoredBatch(4, 4, 1, 4)]
     assert source.confirmed[-1] == StoredBatch(1_000, 1_000, 2, 0)

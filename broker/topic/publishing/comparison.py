@@ -1,0 +1,87 @@
+"""Decides which messages of a batch with used sequence ids repeat stored ones, without I/O."""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+
+from broker.api.requests import StoredRun
+from broker.topic.publishing.originals import Original, compared_of
+from broker.topic.state.state_records import StoredBatch
+from magnetar.abridge import quoted
+from magnetar.entry import EntryView
+from magnetar.errors import SequenceConflict
+
+_NEVER_STORED = "that id was skipped or refused, and higher ids have been stored since"
+_OTHER_MESSAGE = "a message with another payload, key or tag is stored with that id"
+_OTHER_TRANSACTION = "that id was used in another transaction, or only once in a transaction"
+
+
+class Comparison:
+    """The verdicts on the messages of `sent` whose ids are at most `highest`.
+
+    Call `add` with each remembered batch that overlaps them. Messages with ids below
+    `remembered_from` cannot be compared.
+    """
+
+    def __init__(self, sent: EntryView, highest: int, remembered_from: int) -> None:
+        self._sent = sent
+        ids = [*map(sent.sequence_id, range(sent.count))]
+        self._ids = ids = ids[: bisect_right(ids, highest)]
+        self._problems = dict.fromkeys(ids[bisect_left(ids, remembered_from) :], _NEVER_STORED)
+        self._places: dict[int, tuple[int, int, int]] = {}
+        self.whole: list[StoredBatch] = []
+        """The stored batches of which all messages could be read."""
+
+    def add(self, stored: StoredBatch, original: Original) -> None:
+        if original.is_whole:
+            self.whole.append(stored)
+        for index, sequence_id in self._within(stored):
+            if (found := original.messages.get(sequence_id)) is None:
+                if not original.is_whole:
+                    self._problems.pop(sequence_id, None)
+            elif found[1] == compared_of(self._sent, index):
+                self._problems.pop(sequence_id, None)
+                self._places[sequence_id] = stored.ledger_id, stored.entry_id, found[0]
+            elif sequence_id in self._problems:
+                self._problems[sequence_id] = _OTHER_MESSAGE
+
+    def add_of_other_transaction(self, stored: StoredBatch) -> None:
+        """Note a batch that cannot stand for these messages, since one of both may be aborted."""
+        for _, sequence_id in self._within(stored):
+            if sequence_id in self._problems:
+                self._problems[sequence_id] = _OTHER_TRANSACTION
+
+    def _within(self, stored: StoredBatch) -> enumerate[int]:
+        start = bisect_left(self._ids, stored.first_sequence_id)
+        return enumerate(self._ids[start : bisect_right(self._ids, stored.last_sequence_id)], start)
+
+    @property
+    def count(self) -> int:
+        return len(self._ids)
+
+    @property
+    def is_all_same(self) -> bool:
+        return len(self._places) == len(self._ids)
+
+    def conflict(self) -> SequenceConflict | None:
+        """Return the error for the first message that is no repeat, if there is one."""
+        for sequence_id, problem in self._problems.items():
+            return SequenceConflict(
+                f"cannot store sequence id {sequence_id} of producer"
+                f" {quoted(self._sent.header.producer_name)}: {problem}; send the message with a"
+                " higher sequence id, or under another producer name"
+            )
+        return None
+
+    def runs(self) -> tuple[StoredRun, ...]:
+        """Return where the messages are stored that were found to be the same."""
+        runs: list[StoredRun] = []
+        for sequence_id, (ledger_id, entry_id, index) in sorted(self._places.items()):
+            if runs:
+                count = runs[-1].messages
+                joined = StoredRun(sequence_id - count, count, ledger_id, entry_id, index - count)
+                if joined == runs[-1]:
+                    runs[-1] = joined._replace(messages=count + 1)
+                    continue
+            runs.append(StoredRun(sequence_id, 1, ledger_id, entry_id, index))
+        return tuple(runs)

@@ -1,0 +1,175 @@
+"""A message with a used sequence id is confirmed only if it repeats the stored message."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+from typer.testing import CliRunner
+
+from magnetar import TOMBSTONE, CompressionType
+from magnetar.cli.app import app
+from magnetar.errors import SequenceConflict
+from magnetar.sync import Client
+from tests.client.partitioned import Place, place
+from tests.support.waiting import eventually
+
+DELAYS = pytest.mark.parametrize("options", [{}, {"deliver_after": 3600}], ids=["now", "delayed"])
+
+
+async def send(here: Place, rows: dict[int, bytes], compression=CompressionType.NONE, **options):
+    """Send rows in one batch with a new producer, and return each one's id or error."""
+    async with await here.client.create_producer("t", "p", compression_type=compression) as one:
+        tickets = [one.send(text, sequence_id=row, **options) for row, text in rows.items()]
+        return dict(zip(rows, await asyncio.gather(*tickets, return_exceptions=True), strict=True))
+
+
+async def stored(here: Place) -> list[bytes]:
+    found = []
+    async with await here.client.create_reader("t") as reader:
+        while await reader.has_message_available():
+            found.append((await reader.read_next(30_000)).data)
+    return found
+
+
+@DELAYS
+@pytest.mark.parametrize("partitions", [0, 3])
+@pytest.mark.parametrize("reloaded", [False, True])
+async def test_only_the_late_and_the_changed_messages_of_a_batch_fail(
+    options, partitions, reloaded
+):
+    options = options | {"partition_key": "k"}
+    async with place() as here:
+        await here.create("t", partitions)
+        ids = await send(here, {1: b"a", 2: b"b", 4: b"d", 5: b"e"}, **options)
+        ids |= await send(here, {7: b"g"}, **options)
+        if reloaded:
+            await here.client.admin.topics.unload("t")
+
+        rows = {2: b"b", 3: b"late", 4: b"changed", 5: b"e", 6: b"late", 7: b"g"}
+        again = await send(here, rows, CompressionType.ZSTD, **options)
+
+    assert [again[row] for row in (2, 5, 7)] == [ids[row] for row in (2, 5, 7)]
+    assert {type(again[row]) for row in (3, 4, 6)} == {SequenceConflict}
+    assert "sequence id 3 of producer 'p': that id was skipped" in str(again[3])
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "is_repeat"),
+    [
+        (b"", {"partition_key": "k", "properties": {"traceparent": "2"}}, True),
+        (b"", {"partition_key": "other"}, False),
+        (b"", {"partition_key": "k", "ordering_key": "other"}, False),
+        (b"", {"partition_key": "k", "tag": "other"}, False),
+        (TOMBSTONE, {"partition_key": "k"}, False),
+    ],
+)
+async def test_a_repeat_has_the_same_keys_and_tag_but_any_properties(content, options, is_repeat):
+    async with place() as here:
+        first = await send(here, {0: b""}, partition_key="k", properties={"traceparent": "1"})
+        again = await send(here, {0: content}, **options)
+
+    assert again == first if is_repeat else isinstance(again[0], SequenceConflict)
+
+
+async def test_a_producer_that_counts_from_zero_again_fails_until_its_ids_are_new():
+    async with place() as here:
+        await send(here, {0: b"monday", 1: b"monday"})
+        producer = await here.client.create_producer("t", "p", initial_sequence_id=-1)
+
+        with pytest.raises(SequenceConflict, match=r"id 0 .* another payload"):
+            await producer.send(b"tuesday")
+        producer.send(b"tuesday")
+        with pytest.raises(SequenceConflict, match="id 1 "):
+            await producer.flush()
+        await producer.send(b"tuesday")
+
+        assert await stored(here) == [b"monday", b"monday", b"tuesday"]
+        assert producer.acknowledged_messages == 1
+
+
+async def test_a_message_is_no_repeat_of_one_in_an_aborted_transaction():
+    async with place() as here:
+        async with await here.client.create_producer("t", "p") as producer:
+            transaction = here.client.transaction()
+            await producer.send(b"a", transaction=transaction)
+            await transaction.abort()
+
+        again = await send(here, {0: b"a"})
+
+    assert isinstance(again[0], SequenceConflict) and "transaction" in str(again[0])
+
+
+async def test_a_repeat_is_compared_in_its_partition_after_a_resize():
+    async with place() as here:
+        await here.create("t", 2)
+        ids = await send(here, {0: b"a", 1: b"b"})
+        await here.client.admin.topics.resize("t", 5)
+
+        again = await send(here, {0: b"a", 1: b"changed"})
+
+    assert again[0] == ids[0] and isinstance(again[1], SequenceConflict)
+
+
+async def test_delayed_messages_are_compared_after_their_record_is_deleted():
+    async with place() as here:
+        ids = await send(here, {1: b"a", 3: b"c", 4: b"d"}, deliver_after=3600)
+        topic = await here.broker.node.topic("persistent://public/default/t")
+        await flush_schedule(topic)
+
+        again = await send(here, {2: b"late", 3: b"c", 4: b"changed"}, deliver_after=3600)
+
+    assert again[3] == ids[3] and {type(again[2]), type(again[4])} == {SequenceConflict}
+
+
+async def flush_schedule(topic) -> None:
+    async def is_deleted() -> bool:
+        topic.schedule.reduce()
+        await topic.write_checkpoint()
+        await topic.schedule.free()
+        return not topic.log.managed.record.schedule_ledgers
+
+    await eventually(is_deleted)
+
+
+async def test_the_result_says_so_if_the_original_is_deleted():
+    async with place() as here:
+        first = await send(here, {0: b"a"})
+        await here.client.admin.topics.truncate("t")
+
+        again = await send(here, {0: b"unknown"})
+
+        (counted,) = (await here.client.admin.topics.stats("t")).duplicates
+    assert (first[0].taken_for_repeat, again[0].taken_for_repeat) == (False, True)
+    assert (counted.messages, counted.payloads) == (1, "")
+
+
+def test_the_blocking_producer_raises_the_error(url):
+    with Client(url) as client:
+        client.create_producer("blocking-rows", "p").send(b"a", sequence_id=1)
+
+        with pytest.raises(SequenceConflict):
+            client.create_producer("blocking-rows", "p").send(b"b", sequence_id=1)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("partitions", [0, 2])
+@pytest.mark.parametrize("options", [[], ["--key-separator", ","]], ids=["plain", "keyed"])
+def test_a_named_run_of_other_lines_fails_and_stores_none(url, partitions, options):
+    topic = f"named-run-{partitions}-{len(options)}"
+
+    def produce(lines: str):
+        words = ["produce", topic, "--name", "run", "--url", url, *options]
+        return CliRunner().invoke(app, words, input=lines)
+
+    with Client(url) as client:
+        client.admin.topics.create(topic, partitions)
+        assert produce("k,a\nk,b\n").exit_code == 0
+
+        changed = produce("k,a\nk,changed\nk,c\n")
+        assert isinstance(changed.exception, SequenceConflict)
+        assert client.admin.topics.stats(topic).messages == 2
+
+        client.admin.topics.truncate(topic)
+        unknown = produce("k,a\nk,changed\nk,c\n")
+    assert "1 message is durable\n2 messages taken for repeats" in unknown.stderr
