@@ -7,6 +7,7 @@
 - `files`: converts between a schema and the text of a .proto, .avsc or JSON Schema file.
 - `fields`, `differences`: list a schema's fields, and compare two versions for people.
 - `decoding`: shows stored payloads and keys as JSON.
+- `encoding`, `avro_writer`: turn JSON that was typed into the console into a payload.
 - `logical_values`: makes decimals and other values that are stored as bytes readable.
 - `confluent`: the subjects and ids of Confluent's API.
 """

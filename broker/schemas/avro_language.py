@@ -10,11 +10,11 @@ from avro import compatibility, io, schema
 from avro.compatibility import SchemaCompatibilityResult, SchemaCompatibilityType
 from avro.compatibility import SchemaIncompatibilityType as Kind
 
+from broker.schemas.avro_writer import AvroWriter
 from broker.schemas.language import Parsed, Steps, at_field
-from broker.schemas.logical_values import avro_value
+from broker.schemas.logical_values import LOGICAL_TYPE, avro_value
 
 MAX_NUMBER_BYTES: Final = 10
-_LOGICAL_TYPE: Final = "magnetar.logicalType"
 _SAME_IN_JSON: Final = ({"int", "long"}, {"float", "double"}, {"enum", "string"})
 """Each language describes the same JSON value by another of these types."""
 
@@ -40,6 +40,9 @@ class AvroDefinition(Parsed):
             raise ValueError("bytes follow the value")
         return value
 
+    def encode(self, value: Any, steps: Steps) -> bytes:
+        return AvroWriter(steps, is_json=self._kind == "JSON").encode(self._schema, value)
+
 
 def _physical(document: Any) -> Any:
     """Hide the logical types from the library, in which a decimal's cost has no bound."""
@@ -47,7 +50,7 @@ def _physical(document: Any) -> Any:
         return [_physical(one) for one in document]
     if isinstance(document, dict):
         return {
-            _LOGICAL_TYPE if key == "logicalType" else key: _physical(one)
+            LOGICAL_TYPE if key == "logicalType" else key: _physical(one)
             for key, one in document.items()
         }
     return document
@@ -164,7 +167,7 @@ class _Reader(io.DatumReader):
         value = super().read_data(writers_schema, readers_schema, decoder)
         if isinstance(value, bytes):
             properties = writers_schema.props
-            return avro_value(properties.get(_LOGICAL_TYPE), properties, value)
+            return avro_value(properties.get(LOGICAL_TYPE), properties, value)
         return value
 
 

@@ -20,6 +20,7 @@ from magnetar.admin.topic_values import StoredMessage
 from magnetar.confluent_prefix import ID_END, schema_id_of
 from magnetar.entry.headers import key_text
 from magnetar.runtime.clock import yield_to_loop
+from magnetar.schema_info import BINARY_TYPES
 from magnetar.topic import TopicName
 from metadata.schemas import SchemaHistory, subject_of
 
@@ -33,7 +34,6 @@ MAX_UNKNOWN_IDS: Final = 20
 
 Binary numbers often start like a prefix, and each lookup reads the metadata.
 """
-_BINARY_TYPES: Final = ("AVRO", "PROTOBUF_NATIVE")
 
 _Decode = Callable[[bytes], str]
 
@@ -66,7 +66,7 @@ class PayloadDecoder:
                 self._history = await self._registry.history(self._topic)
             found = self._history.find(version)
             self._by_version[version] = None
-            if found is not None and found.schema.type in _BINARY_TYPES:
+            if found is not None and found.schema.type in BINARY_TYPES:
                 self._by_version[version] = _binary(parse(found.schema).decode)
 
     async def _load_id(self, schema_id: int) -> None:
@@ -81,7 +81,7 @@ class PayloadDecoder:
         if found is None:
             self._unknown_ids += 1
             self._by_id[schema_id] = None
-        elif found.schema.type in _BINARY_TYPES:
+        elif found.schema.type in BINARY_TYPES:
             self._by_id[schema_id] = _binary(parse(found.schema).decode_prefixed)
         else:
             self._by_id[schema_id] = _prefixed_json

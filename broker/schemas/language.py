@@ -19,6 +19,10 @@ class TooComplex(ValueError):
     """A comparison or a payload needs more steps than it may take."""
 
 
+class Mismatch(ValueError):
+    """A value does not fit its schema."""
+
+
 class Steps:
     """Counts down the steps that one comparison or decoding may still take."""
 
@@ -46,6 +50,17 @@ class Parsed:
     def decode_prefixed(self, payload: bytes, steps: Steps) -> object:
         """Like `decode`, for a payload that starts with Confluent's prefix."""
         return self.decode(payload[ID_END:], steps)
+
+    def encode(self, value: Any, steps: Steps) -> bytes:
+        """Check JSON values, and return their binary encoding if the type has one.
+
+        Raises Mismatch or TooComplex.
+        """
+        return b""
+
+    def position(self) -> bytes:
+        """Return what follows the id in Confluent's prefix for the result of `encode`."""
+        return b""
 
 
 def parse_json(definition: str) -> Any:

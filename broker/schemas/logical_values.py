@@ -5,6 +5,7 @@ Times and dates stay the numbers that are stored, so that a search can compare t
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from decimal import Decimal
 from functools import cache
@@ -16,6 +17,8 @@ from google.protobuf.message_factory import GetMessageClass
 
 from broker.schemas.confluent.proto_parser import parse_proto
 
+LOGICAL_TYPE: Final = "magnetar.logicalType"
+"""The property under which a parsed Avro schema has its logical type."""
 MAX_DECIMAL_BYTES: Final = 256
 MAX_SCALE: Final = 1_000
 CONFLUENT_DECIMAL: Final = "confluent.type.Decimal"
@@ -35,6 +38,26 @@ def avro_value(logical_type: object, properties: Mapping[str, object], data: byt
     if logical_type == "decimal":
         return _decimal(data, properties.get("scale", 0))
     return str(UUID(bytes=data)) if logical_type == "uuid" and len(data) == 16 else data
+
+
+def avro_bytes(properties: Mapping[str, Any], text: str) -> bytes | None:
+    """Reverse `avro_value`, or return None for plain bytes. Raises ValueError or OverflowError."""
+    if properties.get(LOGICAL_TYPE) == "uuid":
+        return UUID(text).bytes
+    if properties.get(LOGICAL_TYPE) != "decimal":
+        return None
+    scale, precision = properties.get("scale", 0), properties.get("precision")
+    found = re.fullmatch(r"(-?[0-9]{1,500})(?:\.([0-9]{1,500}))?", text)
+    if found is None or type(scale) is not int or type(precision) is not int:
+        raise ValueError("invalid decimal")
+    fraction = (found[2] or "").rstrip("0")
+    if not len(fraction) <= scale <= MAX_SCALE:
+        raise ValueError("the scale is too small")
+    unscaled = int(found[1] + fraction.ljust(scale, "0"))
+    size = properties.get("size", unscaled.bit_length() // 8 + 1)
+    if len(str(abs(unscaled))) > precision or size > MAX_DECIMAL_BYTES:
+        raise ValueError("too many digits")
+    return unscaled.to_bytes(size, signed=True)
 
 
 def protobuf_value(full_name: str, data: bytes) -> object:

@@ -9,13 +9,13 @@ from base64 import b64decode
 from graphlib import TopologicalSorter
 from typing import Any, Final, Self
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from broker.schemas.language import Parsed, Steps, at_field
+from broker.schemas.language import Mismatch, Parsed, Steps, at_field
 from broker.schemas.logical_values import protobuf_value
-from magnetar.confluent_prefix import split_protobuf_prefix
+from magnetar.confluent_prefix import message_position, split_protobuf_prefix
 
 _TYPE_NAMES: Final = {
     number: name.removeprefix("TYPE_").lower()
@@ -99,6 +99,26 @@ class ProtobufDefinition(Parsed):
         if len(UnknownFieldSet(message)):
             raise ValueError("the payload has fields that its own schema lacks")
         return _fields_of(message, steps)
+
+    def encode(self, value: Any, steps: Steps) -> bytes:
+        try:
+            message = message_factory.GetMessageClass(self._first_message())()
+            if not isinstance(value, dict):
+                raise TypeError("expected an object")
+            json_format.ParseDict(value, message, descriptor_pool=self._pool)
+            return bytes(message.SerializeToString())
+        except Exception as error:  # the library raises many kinds for a wrong value
+            raise Mismatch(str(error).partition("\n")[0]) from None
+
+    def position(self) -> bytes:
+        return message_position(self._first_message())
+
+    def _first_message(self) -> Any:
+        """Return the root message, or else the one that Confluent's tools take by default."""
+        if self._root or self._file is None:
+            return self._root
+        names = filter(None, [self._file.package, self._file.message_type[0].name])
+        return self._pool.FindMessageTypeByName(".".join(names))
 
 
 def _problem_of(read: Any, written: Any) -> str:

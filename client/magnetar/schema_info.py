@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+
+from magnetar.errors import InvalidArgument
 
 __all__ = ["SchemaInfo", "SchemaVersion"]
 
+BINARY_TYPES = ("AVRO", "PROTOBUF_NATIVE")
 PROTO_TEXT = "magnetar.proto_text"
 """The property with the text of the .proto file from which a schema was uploaded."""
 
@@ -43,3 +47,29 @@ class SchemaVersion:
     schema: SchemaInfo
     created_ms: int = 0
     deleted: bool = False
+
+
+def is_binary(versions: Sequence[SchemaVersion]) -> bool:
+    """Return whether a topic has schemas, and none of them describes text.
+
+    :meta private:
+    """
+    return bool(versions) and all(one.schema.type in BINARY_TYPES for one in versions)
+
+
+def refuse_json(topic: str, payloads: Iterable[bytes]) -> None:
+    """Raise InvalidArgument for a JSON object, which the topic's binary schema would misread.
+
+    :meta private:
+    """
+    for payload in payloads:
+        if not payload.startswith(b"{"):
+            continue
+        try:
+            json.loads(payload)
+        except (ValueError, RecursionError):
+            continue
+        raise InvalidArgument(
+            f"the payload is JSON, but the schema of {topic} has a binary encoding, so its"
+            " consumers could not decode it; send the encoded bytes, or use the console or the SDK"
+        )

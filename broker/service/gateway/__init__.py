@@ -10,6 +10,7 @@ Modules, in reading order:
 - `values`: the requests and results, independent of any protocol.
 - `gateway`: limits, times out and authorizes requests.
 - `producers`: the producers, which callers share.
+- `json_check`: refuses JSON for a topic with a binary schema.
 - `consumers`: pull consumers that act on behalf of each caller.
 - `group_puller`: the pull consumer of a RocketMQ group.
 - `ack_ids`: the text that identifies a delivery.

@@ -13,6 +13,7 @@ from broker.api.requests import CredentialsEnded, LoginOutdated, NotServing, Pri
 from broker.selector.message_filter import parse_filter
 from broker.service.broker import Broker
 from broker.service.gateway.consumers import Consumers
+from broker.service.gateway.json_check import JsonCheck
 from broker.service.gateway.producers import Producers
 from broker.service.gateway.values import (
     DEFAULT_REDELIVERY_DELAY_MS,
@@ -38,6 +39,7 @@ from magnetar.links.connection import Connections
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull_log import Settlement
 from magnetar.topic import TopicName
+from metadata.brokers import ROCKETMQ
 
 DISCONNECT_CHECK_S: Final = 0.5
 
@@ -59,6 +61,7 @@ class Gateway:
         self.broker = broker
         self.limits = broker.settings.gateway
         self.producers = Producers(new_client, broker.clock, self.limits, broker.memory.gateway)
+        self.json_check = JsonCheck(broker.schemas, broker.clock)
         self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
         self._requests: set[GatewayRequest] = set()
         self._request_shares = ByteBudget(self.limits.max_requests)
@@ -220,6 +223,8 @@ class GatewayRequest:
             raise NotOwner(f"{self._topic.full}: {standby}")
         await self._broker.authorize_creation(self._principal, self._topic)
         policies = await self._broker.resolver.resolve(self._topic)
+        if self._principal.protocol != ROCKETMQ:  # which takes any bytes
+            await self._gateway.json_check.check(self._topic, request)
         await self.reserve(sum(len(message.content) for message in request.messages), is_read=True)
         return await self._gateway.producers.publish(self._topic, policies, request)
 

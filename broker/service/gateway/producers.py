@@ -33,6 +33,8 @@ from magnetar.errors import (
 )
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.runtime.clock import Clock
+from magnetar.schema import BytesSchema
+from magnetar.schema_info import SchemaInfo
 from magnetar.sending.batch import OVERHEAD_BYTES, Batch
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.send_options import options_of
@@ -48,9 +50,23 @@ GENERATED_NAME: Final = "~" * 32
 """A placeholder for size checks, as long as the longest producer name that a broker generates."""
 
 
+_Key = tuple[str, str, tuple[str, str] | None]
+"""A topic, a producer name, and the type and definition of a schema."""
+
+
+class _Registered(BytesSchema):
+    """Payloads that are already encoded with a schema of the topic."""
+
+    def __init__(self, info: SchemaInfo) -> None:
+        self._info = info
+
+    def schema_info(self) -> SchemaInfo:
+        return self._info
+
+
 @dataclass(slots=True)
 class _Slot:
-    """The producer for one topic and producer name."""
+    """The producer for one topic, producer name and schema."""
 
     tenant: str
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
@@ -80,7 +96,7 @@ class Producers:
         self._clock = clock
         self._limits = limits
         self._client: Client | None = None
-        self._slots: dict[tuple[str, str], _Slot] = {}
+        self._slots: dict[_Key, _Slot] = {}
         self._slot_shares = ByteBudget(limits.max_producers)
         self._sweeping: asyncio.Task[None] | None = None
         self._closing: set[asyncio.Task[None]] = set()
@@ -98,7 +114,7 @@ class Producers:
                 " turn it on, or publish without a producer name"
             )
         sizes = self._checked_sizes(topic, policies, request)
-        with self._slot(topic, request.producer_name) as slot:
+        with self._slot(topic, request) as slot:
             for _ in range(FENCED_ATTEMPTS - 1 if request.producer_name else 0):
                 with suppress(ProducerFenced):
                     return await self._attempt(slot, topic, policies, request, sizes)
@@ -221,11 +237,14 @@ class Producers:
         topic = TopicName.parse(producer.topic)
         first = request.sequence_id
         stored_before = {} if first is None else producer._last_sequence_ids
+        first_new = producer.last_sequence_id + 1
         tickets: list[Ticket] = []
         failure: MagnetarError | None = None
         try:
             for index, (message, size) in enumerate(zip(request.messages, sizes, strict=True)):
                 if first is not None:
+                    if first + index == first_new and not await _all_succeed(tickets):
+                        break
                     message = message._replace(sequence_id=first + index)
                     slot.next_sequence_id = first + index + 1
                 tickets.append(producer.send(**message._asdict()))
@@ -266,8 +285,9 @@ class Producers:
     # --- the pool
 
     @contextmanager
-    def _slot(self, topic: TopicName, producer_name: str) -> Iterator[_Slot]:
-        key = topic.full, producer_name
+    def _slot(self, topic: TopicName, request: PublishRequest) -> Iterator[_Slot]:
+        schema = (request.schema.type, request.schema.definition) if request.schema else None
+        key = topic.full, request.producer_name, schema
         slot = self._slots.pop(key, None) or self._new_slot(topic.tenant)
         self._slots[key] = slot  # the least recently used comes first
         slot.requests += 1
@@ -296,7 +316,7 @@ class Producers:
         self._slot_shares.take(tenant, (), 1)
         return _Slot(tenant)
 
-    def _remove_slot(self, key: tuple[str, str]) -> None:
+    def _remove_slot(self, key: _Key) -> None:
         slot = self._slots.pop(key)
         self._slot_shares.release(slot.tenant, (), 1)
         self._close_producer(slot)
@@ -317,6 +337,7 @@ class Producers:
             slot.producer = await self._client.create_producer(
                 topic.full,
                 request.producer_name,
+                schema=_Registered(request.schema) if request.schema else None,
                 send_timeout_millis=round(self._limits.timeout_s * 1000),
                 max_pending_bytes=1 << 62,  # `_reserved` checks the space for a whole request
             )
@@ -339,6 +360,16 @@ class Producers:
             for key, slot in list(self._slots.items()):
                 if slot.last_used_s <= used_before_s and slot.is_idle:
                     self._remove_slot(key)
+
+
+async def _all_succeed(tickets: Sequence[Ticket]) -> bool:
+    """Wait for the repeats of a request, which stores nothing new if one of them is refused."""
+    try:
+        for ticket in tickets:
+            await ticket
+    except MagnetarError:
+        return False
+    return True
 
 
 async def _close(producer: AnyProducer) -> None:

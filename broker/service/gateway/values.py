@@ -16,6 +16,7 @@ from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.receiving.pull import MAX_WAIT_MS
+from magnetar.schema_info import SchemaInfo
 from magnetar.sending.producer_core import MAX_SEQUENCE_ID
 
 MAX_MESSAGES: Final = 1_000
@@ -82,6 +83,8 @@ class PublishRequest:
     producer_name: str = ""
     sequence_id: int | None = None
     """The sequence id of the first message. The others count on from it."""
+    schema: SchemaInfo | None = None
+    """The topic's schema with which the messages were encoded."""
 
     def __post_init__(self) -> None:
         check_count("messages", len(self.messages))
@@ -107,7 +110,7 @@ class Published:
     """The result for one message."""
 
     message_id: str
-    """Empty for a duplicate whose id is no longer known."""
+    """Empty if the message was taken for a duplicate, since the original is no longer at hand."""
     duplicate: bool = False
 
 

@@ -8,10 +8,11 @@ import sys
 from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from itertools import chain
-from typing import Annotated, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
+from magnetar import schema_info
 from magnetar.cli.connected import connected, now_ms, warn_of_new_topics
 from magnetar.cli.messaging.line_checks import LineChecks
 from magnetar.cli.messaging.lines import check_encoding, lines_of, shown, whole_of
@@ -19,8 +20,17 @@ from magnetar.cli.messaging.sending import Sender
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic, pairs
 from magnetar.cli.parsing.times import POINT, WHEN, point_ms, time_ms
 from magnetar.cli.parsing.units import in_unit
-from magnetar.errors import InvalidArgument, MessageTooLarge
+from magnetar.errors import (
+    InvalidArgument,
+    MessageTooLarge,
+    NotSupported,
+    ResourceNotFound,
+    Unauthorized,
+)
 from magnetar.quantity import span_or_none_ms
+
+if TYPE_CHECKING:
+    from magnetar.sync import Client
 
 MAX_LINE_BYTES: Final = 24 << 20
 """The maximum number of bytes to read from one line. No topic accepts a larger message."""
@@ -46,7 +56,8 @@ Raw = Annotated[bool, typer.Option("--raw", help="Send the bytes between newline
 Name = Annotated[
     str,
     typer.Option(
-        help="Producer name. A repeated run with the same name skips the messages already stored."
+        help="Producer name. A repeated run with the same name skips the messages already stored,"
+        " and fails if they differ."
     ),
 ]
 WholeFile = Annotated[
@@ -208,7 +219,15 @@ def produce(
         ) as producer,
     ):
         warn_of_new_topics(client, [topic], began_ms)
-        _send(Sender(producer, options, separator), sources)
+        is_binary = _has_binary_schema(client, topic)
+        _send(Sender(producer, options, separator, refuses_json=is_binary), sources)
+
+
+def _has_binary_schema(client: Client, topic: str) -> bool:
+    try:
+        return schema_info.is_binary(client.admin.schemas.list(topic))
+    except (NotSupported, ResourceNotFound, Unauthorized):
+        return False
 
 
 def _refuse_extra_arguments(context: typer.Context, topic: str) -> None:

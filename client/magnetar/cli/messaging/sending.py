@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from magnetar.cli.connected import now_ms
 from magnetar.cli.printing import counted, note, when
 from magnetar.errors import InvalidArgument
+from magnetar.schema_info import refuse_json
 
 if TYPE_CHECKING:
     from magnetar.sync import Producer
@@ -21,20 +22,51 @@ MAX_IDS_SHOWN: Final = 10
 class Sender:
     """Sends messages that share their options, which are the arguments of `send_many`."""
 
-    def __init__(self, producer: Producer, options: dict[str, Any], key_separator: bytes) -> None:
+    def __init__(
+        self,
+        producer: Producer,
+        options: dict[str, Any],
+        key_separator: bytes,
+        *,
+        refuses_json: bool,
+    ) -> None:
         self.producer = producer
         self.key_separator = key_separator
         self._options = options
+        self._refuses_json = refuses_json
         self._pending: deque[Tickets] = deque()
+        self._repeats_left = sum(last + 1 for last in producer._last_sequence_ids.values())
+        """How many more messages an earlier run with the producer's name has stored."""
+        self._repeats: deque[Tickets] = deque()
+        self._uncompared = 0
         self._delayed: list[tuple[Ticket, str]] = []
         self._max_ids = MAX_IDS_SHOWN if options.keys() & {"deliver_at", "deliver_after"} else 0
 
     def send(self, messages: list[bytes], **overrides: Any) -> None:
-        """Queue messages."""
+        """Queue messages. New ones wait until the broker has accepted all repeats."""
+        if self._refuses_json:
+            refuse_json(self.producer.topic, messages)
+        if self._repeats_left and messages:
+            repeats, messages = messages[: self._repeats_left], messages[self._repeats_left :]
+            self._repeats.append(self._queue(repeats, overrides))
+            self._repeats_left -= len(repeats)
+            if not self._repeats_left:
+                self.producer.flush()
+            self._count_uncompared()
+        if messages:
+            self._queue(messages, overrides)
+
+    def _count_uncompared(self) -> None:
+        while self._repeats and self._repeats[0].done():
+            if (tickets := self._repeats.popleft()).error is None:
+                self._uncompared += sum(one.taken_for_repeat for one in tickets.result())
+
+    def _queue(self, messages: list[bytes], overrides: dict[str, Any]) -> Tickets:
         tickets = self.producer.send_many(messages, **self._options | overrides)
         self._pending.append(tickets)
         for ticket in islice(tickets, self._max_ids - len(self._delayed)):
             self._delayed.append((ticket, self._due_time()))
+        return tickets
 
     def send_keyed(self, line: bytes) -> None:
         """Queue a line that starts with its key. The producer's `flush` raises a later failure."""
@@ -48,8 +80,9 @@ class Sender:
             key = start.decode() or None
         except UnicodeDecodeError:
             raise InvalidArgument("the key is not valid UTF-8; see --encoding") from None
-        if len(self._delayed) < self._max_ids:
+        if self._refuses_json or self._repeats_left or len(self._delayed) < self._max_ids:
             self.send([content], partition_key=key)
+            self.has_failed()  # only to forget the completed sends
         else:  # faster for one message, but it returns no id
             self.producer.send_async(content, **self._options | {"partition_key": key})
 
@@ -62,10 +95,17 @@ class Sender:
 
     def report(self) -> None:
         """Print the number of stored messages, and the first ids of delayed ones, on stderr."""
-        count = self.producer.acknowledged_messages
+        self._count_uncompared()
+        count = self.producer.acknowledged_messages - self._uncompared
         note(f"{counted(count, 'message')} {'is' if count == 1 else 'are'} durable")
+        if self._uncompared:
+            note(
+                f"{counted(self._uncompared, 'message')} taken for repeats and not stored: the"
+                " broker can no longer compare them with those of the earlier run; if they are"
+                " new, send them with another --name"
+            )
         for ticket, due_time in self._delayed:
-            if ticket.done() and ticket.error is None:
+            if ticket.done() and ticket.error is None and not ticket.result().taken_for_repeat:
                 note(f"{ticket.result()} is due at {due_time}")
         if self._delayed and count > len(self._delayed):
             topic = shlex.quote(self.producer.topic)

@@ -19,6 +19,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages.delayed_pages import ask_if_due_is_past
 from broker.protocols.http.console.payloads import FORMATS
+from broker.schemas.encoding import encode_text
 from broker.service.administration.search.values import SearchQuery
 from broker.service.gateway.values import PublishRequest
 from magnetar.abridge import quoted
@@ -26,6 +27,7 @@ from magnetar.errors import InvalidArgument, MessageNotFound
 from magnetar.message_id import MessageId, parse_offset
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId, parse_any_id
+from magnetar.topic import TopicName
 
 PAGE_MESSAGES: Final = 20
 PREVIEW_BYTES: Final = 4 << 10
@@ -122,8 +124,9 @@ async def _trace(call: Call) -> Values:
     return values | {"trace": trace, "states": states}
 
 
-async def _publish_form(_: Call) -> Values:
-    return {}
+async def _publish_form(call: Call) -> Values:
+    versions = (await call.broker.schemas.history(TopicName.parse(call.topic))).current
+    return {"latest": versions[-1] if versions else None}
 
 
 def _properties(text: str) -> dict[str, str]:
@@ -138,15 +141,17 @@ def _properties(text: str) -> dict[str, str]:
 
 async def _publish(call: Call) -> Done:
     await call.administration.topics.topics.stats(call.topic)  # a producer would create the topic
+    history = await call.broker.schemas.history(TopicName.parse(call.topic))
+    payload, schema = encode_text(history, call.form.get("payload", "").replace("\r\n", "\n"))
     message = OutgoingMessage(
-        call.form.get("payload", "").replace("\r\n", "\n").encode(),
+        payload,
         _properties(call.text("properties")),
         call.text("key") or None,
         tag=call.text("tag") or None,
         deliver_at=parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True) or None,
     )
     async with call.gateway.request(call.principal, PRODUCE, call.topic) as request:
-        message_id = (await request.publish(PublishRequest([message])))[0].message_id
+        message_id = (await request.publish(PublishRequest([message], schema=schema)))[0].message_id
     page = url("publish", topic=call.topic)
     if await call.may("messages.trace"):
         page = url("trace", topic=call.topic, id=message_id)

@@ -15,7 +15,7 @@ from google.protobuf.source_context_pb2 import SourceContext
 
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import IncompatibleSchema, ResourceNotFound, Unauthorized
-from magnetar.schema import ProtobufNativeSchema
+from magnetar.schema import AvroSchema, ProtobufNativeSchema
 from magnetar.schema_info import SchemaInfo
 from tests.broker.protocols.http.console.protocol_clients import register, registry_of
 from tests.broker.protocols.http.console.transacting import (
@@ -167,3 +167,30 @@ async def test_each_caller_lists_and_compares_only_what_it_may_read(world: World
         assert "already has this schema, as version 1" in checked.text
     assert (await admin.schemas.subjects(page=PageRequest(offset=4))).page.total == 5
     assert not loaded(world)
+
+
+@needs("chromedriver")
+@pytest.mark.parametrize("is_confluents", [False, True])
+async def test_the_form_publishes_json_as_the_topics_avro(
+    world: World, user: User, is_confluents: bool
+) -> None:
+    topic = await world.topic(partitions=2)
+    if is_confluents:
+        await asyncio.to_thread(register, world, topic, "orders-value", V1)
+    else:
+        await world.client.admin.schemas.upload(topic, info(V1))
+    consumer = await world.client.subscribe(topic, "older", schema=AvroSchema(None, V0))
+    await user.sign_in(world, tenant_of(topic), "publish", topic=topic)
+    await user.sees("encoded by version 0 of the topic's AVRO schema")
+
+    await user.enter("Payload", '{"note": "fragile"}')
+    await user.press("Publish")
+    await user.sees("field 'id' is missing", "//*[@role='alert']")
+    await user.follow("Publish")
+    await user.enter("Payload", '{"note": "fragile", "id": 4711}')
+    await user.press("Publish")
+    await user.sees("Published the message")
+
+    await user.sees("fragile")
+    message = await consumer.receive(30_000)
+    assert (message.value, message.data[0] == 0) == ({"id": 4711}, is_confluents)
