@@ -256,6 +256,7 @@ class Subscribing:
         """
         found = self._by_name.get(name)
         if found is None:
+            floor = max(floor, self._log.offsets.start)
             if durable:
                 self._topic.skipped.subscribing(name, floor)
             found = self._make(
@@ -289,11 +290,21 @@ class Subscribing:
         _, floor = await log.locate(
             request.start, request.initial_position, 0, inclusive=request.start_inclusive
         )
+        floor = max(floor, self._log.offsets.start)
         reader = self._make(
             "", request.kind, floor, durable=False, created_ms=self._clock.wall_ms()
         )
         self.readers.append(reader)
         return reader
+
+    async def withdraw_deleted(self) -> None:
+        """Move the readers to the start offset. Only durable subscriptions keep their backlog."""
+        start = self._log.offsets.start
+        readers = [one for one in self._topic.subscriptions() if not one.durable]
+        for reader in readers:
+            reader.drop_below(start)
+        for reader in readers:
+            await reader.positioning.withdraw_below(start)
 
     def restored(self, record: SubscriptionCreated) -> Subscription:
         """Return a subscription for a record of the state ledger, without registering it."""

@@ -90,11 +90,19 @@ class OffsetRequests:
         return await self._leaders.creation_times(topic, index)
 
     async def fetcher(
-        self, principal: Principal, operation: str, name: TopicName, acl_operation: str = ""
+        self, principal: Principal, name: TopicName, acl_operation: str = ""
     ) -> Fetcher:
         """Load a partition here. A caller that keeps the result must authorize each later use."""
-        await self._authorize(principal, operation, Resource.of(name).requiring(acl_operation))
+        await self._authorize(principal, CONSUME, Resource.of(name).requiring(acl_operation))
         return (await self._leaders.open(name)).open_fetcher()
+
+    async def delete_before(self, principal: Principal, name: TopicName, offset: int | None) -> int:
+        """Durably move a partition's start offset, by default to its end, and return it."""
+        await self._authorize(principal, "topics.truncate", Resource.of(name))
+        topic = await self._leaders.open(name)
+        start = await topic.open_fetcher().delete_before(offset)
+        await topic.subscribing.withdraw_deleted()
+        return start
 
     async def producers(
         self, principal: Principal, name: TopicName, index: int, name_prefix: str

@@ -343,10 +343,10 @@ class Fetches:
             return error.with_traceback(None)  # whose frames would refer to the error
         return None
 
-    async def _load(self, key: Key, operation: str = CONSUME, acl_operation: str = "") -> Fetcher:
+    async def _load(self, key: Key, acl_operation: str = "") -> Fetcher:
         client = self._client
         name = (await client.describe_authorized(client.name_of(key[0]))).partition(key[1])
-        return await client.requests.fetcher(client.principal, operation, name, acl_operation)
+        return await client.requests.fetcher(client.principal, name, acl_operation)
 
     async def fetch(self, request: FetchRequest) -> FetchResponse:
         """Respond with session id 0, which makes the client name all partitions each time."""
@@ -514,8 +514,10 @@ class Fetches:
                     Code.POLICY_VIOLATION,
                     f"cannot delete records of {name.full}; add delete to its cleanup.policy",
                 )
-            fetcher = await self._load((topic, index), operation)
-            return await fetcher.delete_before(None if offset == LATEST else offset)
+            partition = (await client.describe_authorized(name)).partition(index)
+            return await client.requests.delete_before(
+                client.principal, partition, None if offset == LATEST else offset
+            )
 
 
 def _throttle_ms(reads: Iterable[Read]) -> int:

@@ -23,7 +23,7 @@ from broker.service.administration.local_subscriptions import LocalSubscriptions
 from broker.service.administration.places import id_of, position_of
 from broker.service.administration.producer_names import forget_idle_names
 from broker.service.administration.stats import space_value, topic_stats
-from broker.service.administration.stored_messages import message_at, position_at
+from broker.service.administration.stored_messages import first_from, message_at, position_at
 from broker.service.administration.transactions.half_messages import LocalHalfMessages
 from broker.service.broker import Broker
 from broker.topic.retention.space_report import space_report
@@ -43,7 +43,6 @@ from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from tenants.properties import PropertyChanges, changed_properties
 
-FIRST_BYTES: Final = 1
 """The byte limit to use for reading exactly one entry. A read always returns at least one entry."""
 
 
@@ -183,14 +182,10 @@ class LocalMessages:
         return id_of(position, TopicName.parse(topic))
 
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
-        log = (await self._broker.existing_topic(topic)).log
-        read = await log.read(await log.before_time(from_ms), 1, FIRST_BYTES)
-        return tuple(
-            MessageId(TopicName.parse(topic).partition, one.ledger_id, one.entry_id, 0)
-            for one in read[:1]
-        )
+        first = await first_from(await self._broker.existing_topic(topic), from_ms)
+        return () if first is None else (id_of(first, TopicName.parse(topic)),)
 
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
-        found = await self._broker.existing_topic(topic)
-        last = await found.log.last_message()
+        log = (await self._broker.existing_topic(topic)).log
+        last = await log.last_message() if log.visible_end > log.offsets.start else None
         return () if last is None else (id_of(last, TopicName.parse(topic)),)

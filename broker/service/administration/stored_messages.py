@@ -122,8 +122,29 @@ async def message_at(topic: Topic, position: MessagePosition) -> StoredMessage:
     """
     entry = await entry_of(topic, position)
     index = index_in(entry, position)
+    _refuse_deleted(topic, entry.first_ordinal + index)
     view = entry.view() if entry.picked else view_of(entry)
     return message_of(entry, view, index, TopicName.parse(topic.name))
+
+
+def _refuse_deleted(topic: Topic, offset: int) -> None:
+    if offset < (start := topic.log.offsets.start):
+        raise MessageNotFound(
+            f"the message at offset {offset} of {topic.name} was deleted; the topic starts at"
+            f" offset {start}"
+        )
+
+
+async def first_from(topic: Topic, time_ms: int) -> MessagePosition | None:
+    """Return the position of the first message that was stored at or after a time, if any."""
+    log = topic.log
+    start = log.offsets.start
+    after = await log.before_time(time_ms)
+    if start:
+        after = max(after, await log.before_ordinal(start))
+    for entry in (await log.read(after, 1, 1))[:1]:
+        return MessagePosition(entry.ledger_id, entry.entry_id, max(start - entry.first_ordinal, 0))
+    return None
 
 
 async def position_at(topic: Topic, offset: int) -> MessagePosition:
@@ -134,6 +155,7 @@ async def position_at(topic: Topic, offset: int) -> MessagePosition:
         raise MessageNotFound(
             f"{topic.name} has no offset {offset} yet; its next message gets offset {end}"
         )
+    _refuse_deleted(topic, offset)
     entry = await log.next_stored(await log.before_ordinal(offset))
     run = log.compacted_run
     if run is not None and offset < min(run.horizon, end if entry is None else entry.first_ordinal):

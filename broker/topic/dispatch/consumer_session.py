@@ -56,6 +56,9 @@ class ConsumerHost(Protocol):
     def backlog_messages(self) -> int: ...
 
     @property
+    def lowest_floor(self) -> int: ...
+
+    @property
     def waits_for_other_partitions(self) -> bool: ...
 
     @property
@@ -366,9 +369,9 @@ class ConsumerSession(Consumer):
 
     async def last_entry(self) -> StoredEntry | None:
         """Return the topic's newest entry, or None if it is empty."""
-        return await self._subscription.consumed_log.last_entry(
-            has_backlog=self.backlog_messages > 0
-        )
+        log = self._subscription.consumed_log
+        entry = await log.last_entry(has_backlog=self.backlog_messages > 0)
+        return entry if entry is not None and entry.end_ordinal > self._subscription.lowest_floor else None
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""

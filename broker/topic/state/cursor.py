@@ -247,10 +247,7 @@ class Cursor:
         """Return the number of unacknowledged messages before the offset `end`."""
         if end <= self._floor:
             return 0
-        acknowledged = 0
-        for chunk, bits in self._chunks.items():
-            if (length := end - (chunk << CHUNK_BITS)) > 0:
-                acknowledged += (bits & full_mask(min(length, CHUNK_ORDINALS))).bit_count()
+        acknowledged = sum(bits.bit_count() for _, bits in self.chunks_below(end))
         return self.gaps.count(self._floor, end) - acknowledged
 
     def chunks(self) -> list[tuple[int, int]]:
@@ -259,6 +256,14 @@ class Cursor:
         The result is a sorted list of (chunk number, bitmap) pairs.
         """
         return sorted(self._chunks.items())
+
+    def chunks_below(self, end: int) -> list[tuple[int, int]]:
+        """Like `chunks`, but unsorted, and only for the messages before the offset `end`."""
+        return [
+            (chunk, bits & full_mask(min(length, CHUNK_ORDINALS)))
+            for chunk, bits in self._chunks.items()
+            if (length := end - (chunk << CHUNK_BITS)) > 0
+        ]
 
     def _join(self, chunk: int, bits: int) -> None:
         if self.gaps.ranges:

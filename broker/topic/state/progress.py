@@ -222,17 +222,28 @@ class Progress:
         self.epoch += 1
         return [*self.forget_aborts(), *self._to_store([SeeksCounted(self._name, self.epoch)])]
 
-    def seek(self, floor: int) -> list[StateRecord]:
+    def seek(self, floor: int, deleted_below: int = 0) -> list[StateRecord]:
         """Begin an epoch in which only the messages before `floor` are acknowledged.
 
-        Call `seek_written` once the records are stored.
+        Those before `deleted_below` stay acknowledged if they are. Call `seek_written` once the
+        records are stored.
         """
         records = self.begin_epoch()
-        self._reset(floor)
+        kept = self.cursor.chunks_below(deleted_below)
+        self._reset(max(floor, min(self.cursor.floor, deleted_below)))
+        self.cursor.add_chunks(kept)
         self._through = 0
         self._unwritten = OrdinalBitmap()
         self.durable_floor = min(self.durable_floor, self.cursor.floor)
-        return records + self._to_store([CursorReset(self._name, self.cursor.floor)])
+        reset = CursorReset(self._name, self.cursor.floor)
+        return records + self._to_store([reset, *self._acknowledged_above_floor()])
+
+    def _acknowledged_above_floor(self) -> list[StateRecord]:
+        floor, chunks = self.cursor.floor, self.cursor.chunks()
+        return [
+            Acknowledged(self._name, floor, tuple(chunks[start : start + CHUNKS_PER_RECORD]))
+            for start in range(0, len(chunks), CHUNKS_PER_RECORD)
+        ]
 
     def seek_written(self, floor: int) -> None:
         self.durable_floor = min(floor, self.cursor.floor)
@@ -327,10 +338,7 @@ class Progress:
         if self.epoch:
             records.append(SeeksCounted(name, self.epoch))
         records += self.aborted.snapshot()
-        chunks = self.cursor.chunks()
-        for start in range(0, len(chunks), CHUNKS_PER_RECORD):
-            part = tuple(chunks[start : start + CHUNKS_PER_RECORD])
-            records.append(Acknowledged(name, floor, part))
+        records += self._acknowledged_above_floor()
         records += records_of(name, self.counts.snapshot())
         records += self.counts.encrypted.snapshot(name)
         records += self.counts.suspects.snapshot(name)

@@ -111,11 +111,19 @@ class Positioning:
         is_compacted = self._log.compacted_run is not None
         if position is None and is_compacted and not self._subscription.consumers:
             floor = min(floor, await kept_from(self._log, initial, publish_time_ms))
+        if floor < (lowest := self.lowest_floor):
+            return await self._consumed_log.readable.before_ordinal(lowest), lowest
         return after, floor
+
+    @property
+    def lowest_floor(self) -> int:
+        """The limit of a seek. Below the start offset, only the present backlog is left."""
+        return min(self._subscription.cursor.floor, self._log.offsets.start)
 
     async def seek_ordinal(self, floor: int, *, to_end: bool = False) -> None:
         """Seek to the first stored message at or after the offset `floor`."""
         async with self.lock:
+            floor = max(floor, self.lowest_floor)
             after = await self._consumed_log.readable.before_ordinal(floor)
             run = self._log.compacted_run
             if self._subscription.consumers or run is None or floor < run.start:

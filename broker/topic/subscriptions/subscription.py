@@ -771,6 +771,10 @@ class Subscription:
         if self.cursor.floor < below:
             self._host.dropping(self, below)
 
+    @property
+    def lowest_floor(self) -> int:
+        return self.positioning.lowest_floor
+
     def drop_below(self, ordinal: int) -> None:
         """Discard all messages before the offset `ordinal`, in this cluster only."""
         self.dropping(ordinal)
@@ -936,7 +940,7 @@ class Subscription:
         self.forward_plans.clear()
         self.consumed_log.begin_at(floor)
         self.epoch_order.set_epoch(0)
-        records = self.progress.seek(floor)
+        records = self.progress.seek(floor, self._log.offsets.start)
         floor = self.cursor.floor
         self.dispatcher.pause_for_seek()
         self.positioning.restart(after)  # this forgets all outstanding messages

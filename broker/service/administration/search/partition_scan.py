@@ -135,7 +135,7 @@ class PartitionScan:
         if query.until_ms:
             end = min(end, await log.ordinal_after(await log.before_time(query.until_ms)))
         start = await log.before_time(query.since_ms) if query.since_ms else BEFORE_FIRST
-        first = await self._ordinal_after(start)
+        first = max(await self._ordinal_after(start), log.offsets.start)
         if query.newest:
             first = max(first, log.gaps.moved(end, -query.newest))
         return min(first, end), end
@@ -192,6 +192,7 @@ class PartitionScan:
         return found or await schedule.waiting(mark, 1, lambda _mark, due: due)
 
     async def _scan_log(self, end: int) -> None:
+        self._skip_to(min(self._topic.log.offsets.start, end))
         if self._ordinal >= end:
             return
         after = await self._topic.log.before_ordinal(self._ordinal)

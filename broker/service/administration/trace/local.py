@@ -62,13 +62,16 @@ class LocalTrace:
 
     async def _of_stored(self, topic: Topic, entry: StoredEntry, index: int) -> OwnerTrace:
         view, info = view_of(entry), topic.log.managed.record.ledger(entry.ledger_id)
+        subscriptions = tuple(_state_in(one, entry, view, index) for one in _sorted(topic))
+        if entry.first_ordinal + index < topic.log.offsets.start:
+            return OwnerTrace(MessageTrace("deleted", subscriptions=subscriptions))
         is_on_bookies = not topic.memory and (info is None or info.on_bookies)
         trace = MessageTrace(
             "stored",
             message_of(entry, view, index, TopicName.parse(topic.name)),
             await self._bookies(entry.ledger_id, entry.entry_id) if is_on_bookies else (),
             topic.replication.trace(entry.first_ordinal + index),
-            tuple(_state_in(one, entry, view, index) for one in _sorted(topic)),
+            subscriptions,
             offloaded=info is not None and info.offload is not None,
         )
         return await FeatureTrace(self._broker, topic, entry, index).added_to(trace)

@@ -60,7 +60,8 @@ class RoutedTrace:
             entry_id, index = stored_place(message_id.entry_id, max(message_id.batch_index, 0))
             message_id = replace(message_id, entry_id=entry_id, batch_index=index)
         trace = await self._with_dead_letters(trace, name, str(message_id))
-        if trace.state == "deleted" and trace.message is None and not trace.warnings:
+        is_done = all(one.state in ("acknowledged", "filtered") for one in trace.subscriptions)
+        if trace.state == "deleted" and is_done and trace.message is None and not trace.warnings:
             raise MessageNotFound(
                 f"message {message_id} of {name.full} never existed, or it was deleted after every"
                 " subscription had acknowledged it"
