@@ -280,8 +280,8 @@ class Subscriptions:
     ) -> int:
         """Acknowledge the whole current backlog without consuming it.
 
-        Delayed messages that are not due yet stay, unless the topic has the policy
-        `clear_backlog_drops_delayed`.
+        The subscription also loses the delayed messages that are not due yet, unless the policy
+        `clear_backlog_drops_delayed` is off.
 
         Args:
             topic: The topic's name.

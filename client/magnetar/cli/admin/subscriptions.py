@@ -307,7 +307,7 @@ def clear_backlog(
             if stats.scheduled_messages:
                 note(
                     f"{counted(stats.scheduled_messages, 'delayed message')} will still arrive;"
-                    " with the policy clear_backlog_drops_delayed, clearing drops those that wait"
+                    " clearing drops none while the policy clear_backlog_drops_delayed is off"
                 )
 
 

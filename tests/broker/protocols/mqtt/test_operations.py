@@ -63,7 +63,10 @@ async def test_a_backlog_quota_counts_what_sessions_need(cluster, publisher):
 
 
 async def test_doctor_warns_until_a_growing_topic_has_a_retention(cluster):
-    admin, device = (await cluster.sdk()).admin, await cluster.client()
+    sdk = await cluster.sdk()
+    async with sdk.create_producer("mqtt") as producer:
+        await producer.send(b"a topic with messages gets no default retention")
+    admin, device = sdk.admin, await cluster.client()
 
     async def commands():
         return [(one.severity, one.command) for one in await admin.diagnose() if one.topic]
