@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.feature import count_unfinished

@@ -371,7 +371,11 @@ class ConsumerSession(Consumer):
         """Return the topic's newest entry, or None if it is empty."""
         log = self._subscription.consumed_log
         entry = await log.last_entry(has_backlog=self.backlog_messages > 0)
-        return entry if entry is not None and entry.end_ordinal > self._subscription.lowest_floor else None
+        return (
+            entry
+            if entry is not None and entry.end_ordinal > self._subscription.lowest_floor
+            else None
+        )
 
     async def acknowledged_through(self) -> Position:
         """Return the position before the first entry with an unacknowledged message."""

@@ -105,10 +105,16 @@ def test_lines_have_their_own_keys_until_one_is_wrong(orders: str, wrong: bytes)
 def test_clearing_says_how_many_delayed_messages_stay(orders: str, shell: Shell) -> None:
     run(orders, "produce orders --deliver 1h", b"a\nb\n")
     shell.text("subscriptions create orders later")
+    shell.text("policies set clear_backlog_drops_delayed=false --topic orders")
 
     kept = shell.run("subscriptions clear-backlog orders later --yes")
     assert kept.stdout == "0 messages skipped\n"
     assert "2 delayed messages will still arrive" in kept.stderr
+
+    shell.text("policies set clear_backlog_drops_delayed= --topic orders --yes")
+    dropped = shell.run("subscriptions clear-backlog orders later --yes")
+    assert dropped.stdout == "2 messages skipped\n"
+    assert "will still arrive" not in dropped.stderr
 
 
 @pytest.mark.parametrize("options", ["", "--key-separator :"])
