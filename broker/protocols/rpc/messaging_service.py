@@ -144,6 +144,7 @@ async def _receive(request: GatewayRequest, given: pb.ReceiveRequest) -> pb.Rece
             initial_position=_POSITIONS[given.initial_position],
             filter=given.filter,
             tags=given.tags,
+            replace_filter=given.replace_filter,
             max_deliveries=given.max_deliveries,
             dead_letter_topic=given.dead_letter_topic,
         )

@@ -173,6 +173,8 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         layout_epoch=request.layout_epoch,
         entry_formats=request.entry_formats,
         read_compacted=request.read_compacted,
+        # RocketMQ lets the members of a group change their filters.
+        replace_filter=request.replace_filter or request.is_group_member,
         is_group_member=is_pull and request.is_group_member and hold is HoldFailedKeys.FIFO,
         schema=schema_of(request.schema) if request.HasField("schema") else None,
     )

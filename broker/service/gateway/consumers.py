@@ -160,6 +160,7 @@ class Consumers:
             dead_letter_policy=policy,
             filter=wanted.filter,
             tags=wanted.tags or "*",
+            replace_filter=wanted.replace_filter,
             subscribed_ms=wanted.subscribed_ms,
             fifo=wanted.is_group_member,
             is_group_member=wanted.is_group_member,

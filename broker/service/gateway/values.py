@@ -127,6 +127,7 @@ class ReceiveOptions:
     initial_position: InitialPosition = InitialPosition.Earliest
     filter: str = ""
     tags: str = ""
+    replace_filter: bool = False
     max_deliveries: int = 0
     dead_letter_topic: str = ""
     is_group_member: bool = False

@@ -125,6 +125,7 @@ class ReceiveOne(_Model):
     initial_position: Annotated[Literal["earliest", "latest"], _LOWER] = "earliest"
     filter: str = ""
     tags: str = ""
+    replace_filter: bool = False
     max_deliveries: Count = 0
     dead_letter_topic: str = ""
 
@@ -139,6 +140,7 @@ class ReceiveOne(_Model):
             initial_position=InitialPosition(self.initial_position),
             filter=self.filter,
             tags=self.tags,
+            replace_filter=self.replace_filter,
             max_deliveries=self.max_deliveries,
             dead_letter_topic=self.dead_letter_topic,
         )
