@@ -164,6 +164,8 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         dead_letter_topic=request.dead_letter_topic,
         must_exist=request.must_exist,
         follows_aborts=request.follows_aborts,
+        follows_peers=request.follows_peers and not is_pull,
+        keeps_order=request.keeps_order and not is_pull,
         reports_begun=request.tells_beginnings,
         return_token=request.return_token,
         unacknowledged=positions_of(request.in_hand),
@@ -287,6 +289,9 @@ def event_frame(event: Notification) -> bytes:
             return pb.ConsumeReply(end_of_topic=True).SerializeToString()
         case ConsumerEvent.ACKNOWLEDGE_AT_ONCE:
             return pb.ConsumeReply(acknowledge_at_once=True).SerializeToString()
+        case ConsumerEvent.IS_ALONE | ConsumerEvent.HAS_PEERS:
+            peers = pb.PeersChanged(is_alone=event is ConsumerEvent.IS_ALONE)
+            return pb.ConsumeReply(peers_changed=peers).SerializeToString()
         case ConsumerEvent.BECAME_ACTIVE | ConsumerEvent.STANDS_BY:
             active = event is ConsumerEvent.BECAME_ACTIVE
             return pb.ConsumeReply(

@@ -327,6 +327,14 @@ class KeyOrder(Generic[C, T]):
                 self._withdrawn.add(first + index)
             self._refresh(state)
 
+    def release_held(self) -> None:
+        """Let the messages that wait for a failed one follow it at once."""
+        for state in [one for one in self._states.values() if one.failed]:
+            state.failed.clear()
+            state.failed_order.clear()
+            self._refresh(state)
+        self.held_keys = 0
+
     def clear(self) -> None:
         """Forget all messages, but keep the consumers."""
         self._states.clear()

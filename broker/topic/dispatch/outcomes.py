@@ -70,7 +70,7 @@ class OutcomeHandler:
         if key in consumer.begun:
             consumer.begun[key] &= ~mask
         # An early chunk cannot be acknowledged without the later chunks.
-        if sent.is_early_chunk or consumer.allows_out_of_order or consumer.keeps_order:
+        if sent.is_early_chunk or consumer.allows_out_of_order:
             failure = replace(failure, blocks_key=False)
         returned = Returned(key, sent.first_ordinal, sent.messages, sent.keys, was_in_flight=True)
         for hit, redelivered, reason in taken:

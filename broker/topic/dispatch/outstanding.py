@@ -341,6 +341,10 @@ class Outstanding:
         assert self.order is not None
         self.order.require_draining(key)
 
+    def release_held_keys(self) -> None:
+        assert self.order is not None
+        self.order.release_held()
+
     # --- returning
 
     def take_back(

@@ -246,8 +246,9 @@ class Sender:
         Return None if there is nothing to send, or if the next message is not available yet.
         """
         outstanding = self.outstanding
-        if outstanding.waiting.entries and self._waits_for_delayed():
-            self.reading = True
+        waiting = outstanding.waiting
+        if waiting.entries and waiting.messages[Wait.TIME] and self.consumer_keeps_order:
+            self.reading = True  # an earlier consumer has left them in a delay or a transaction
             return None
         while isinstance(found := outstanding.next(is_queue=self.is_queue), WaitingEntry):
             if (body := self.cache.get(found.key)) is None:
@@ -258,15 +259,11 @@ class Sender:
                 return outstanding.redeliveries
         return found
 
-    def _waits_for_delayed(self) -> bool:
-        """Return whether the consumer must wait for what an earlier consumer has left behind.
-
-        These messages wait for their redelivery delay, or for the end of a transaction.
-        """
-        outstanding = self.outstanding
+    @property
+    def consumer_keeps_order(self) -> bool:
+        """Whether one consumer gets all messages now, and lets none overtake a failed one."""
         return (
-            outstanding.mode.in_order
-            and outstanding.waiting.messages[Wait.TIME] > 0
+            self.outstanding.mode.in_order
             and self.picker.first(lambda consumer: consumer.keeps_order) is not None
         )
 

@@ -92,6 +92,8 @@ class Returns:
         if self._keyed_queue is not None:
             for key in keys:
                 self._add_withdrawn(key, self._keyed_queue.withdraw_key(key))
+        elif isinstance(self._queue, OrderedQueue):
+            self.add_queued()
 
     def fill(self, request: pb.ConsumeRequest, request_id: int) -> None:
         """Move as many pending negative acknowledgements into the request as fit."""
