@@ -6,6 +6,7 @@ from itertools import permutations
 from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
 from pydantic import (
+    AfterValidator,
     BaseModel,
     BeforeValidator,
     ConfigDict,
@@ -39,9 +40,17 @@ _NUMBER: Final = BeforeValidator(_not_boolean)
 Int64 = Annotated[int, Field(ge=-(2**63), le=INT64_MAX), _NUMBER]
 Count = Annotated[int, Field(ge=0, le=INT64_MAX), _NUMBER]
 Limit = Annotated[int, Field(ge=-1, le=INT64_MAX), _NUMBER]
-Name = Annotated[str, Field(min_length=1)]
-"""Narrows a change. An empty one is refused, because it would count as left out."""
 Partitions = Annotated[int, Field(ge=0, le=2**31 - 1), _NUMBER]
+
+
+def _not_empty(name: str) -> str:
+    if not name:
+        raise ValueError("it is empty; give a name, or leave it out")
+    return name
+
+
+Name = Annotated[str, AfterValidator(_not_empty)]
+"""Narrows a change. An empty one is refused, because it would count as left out."""
 
 
 def _entry_by_entry(given: object, validate: ValidatorFunctionWrapHandler) -> object:

@@ -35,7 +35,8 @@ def refuse_empty_names(commands: Sequence[Any]) -> None:
     for command in commands:
         if not isinstance(command, ServerCommand):
             for option in command.params:
-                if option.name in NAMING and not option.required:
+                is_checked = getattr(option.callback, "func", None) is _checked  # in an earlier run
+                if option.name in NAMING and not (option.required or is_checked):
                     option.callback = partial(_checked, option.callback)
 
 
