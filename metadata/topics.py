@@ -134,6 +134,8 @@ class TopicRecord:
     """The times of the last uses, from a hand-off until the new owner's next write."""
     dead_letter_topics: tuple[str, ...] = field(default=(), kw_only=True)
     """The full names of the dead-letter topics that its subscriptions name."""
+    own_routing_ms: int = field(default=0, kw_only=True)
+    """No producer has chosen this partition itself after this time, which may be in the future."""
 
     def ledger(self, ledger_id: int) -> LedgerInfo | None:
         """Return the ledger of the log that has this id, or None."""
@@ -220,6 +222,8 @@ def encode_topic(record: TopicRecord) -> bytes:
         fields["handed_over"] = encode_handed_over(record.handed_over)
     if record.dead_letter_topics:
         fields["dead_letter_topics"] = [*record.dead_letter_topics]
+    if record.own_routing_ms:
+        fields["own_routing_ms"] = record.own_routing_ms
     fields |= _encode_schedule(record)
     version = FORMAT_VERSION
     if record.pages:
@@ -268,6 +272,7 @@ def decode_topic(value: bytes) -> TopicRecord:
     offload_below = reader.number("offload_below", 0)
     handed_over = decode_handed_over(reader.take("handed_over"))
     dead_letter_topics = reader.texts("dead_letter_topics")
+    own_routing_ms = reader.number("own_routing_ms", 0)
     return TopicRecord(
         name=reader.text("name"),
         owner=owner,
@@ -296,6 +301,7 @@ def decode_topic(value: bytes) -> TopicRecord:
         offload_below=offload_below,
         handed_over=handed_over,
         dead_letter_topics=dead_letter_topics,
+        own_routing_ms=own_routing_ms,
     )
 
 

@@ -293,6 +293,8 @@ class Broker:
             producer_name, producer_epoch, reply, ended, access
         )
         session.is_exempt = forwards or copies_offsets
+        if session.chooses_partition:
+            opened.own_routing.producer_opened()
         session.host, session.protocol = principal.host, principal.protocol
         if (client := principal.client) and client.protocol not in (HTTP, ROCKETMQ):
             session.client = client  # the gateway's producers serve many clients

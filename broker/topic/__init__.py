@@ -9,6 +9,7 @@
 - `snapshots`: decides when that state is written as a snapshot.
 - `restore_gap`: skips offsets after a restore from a backup.
 - `partition_layout`: marks where a resize takes effect, and drains a removed partition.
+- `own_routing`: when a producer last chose a partition itself.
 - `inactivity`: since when the topic and its subscriptions are unused.
 - `deadlines`: when an unloaded topic next needs maintenance.
 - `dead_letter_detection`: recognises dead-letter topics.

@@ -17,7 +17,8 @@ from magnetar.topic import TopicName
 from metadata.layouts import mark_at
 
 STUCK_MS: Final = 60_000
-"""A message is stuck if its subscription has acknowledged one that is this much newer."""
+"""A message is stuck if its subscription has acknowledged one that is this much newer, and a
+backlog is old from this age."""
 UNACKNOWLEDGING_MS: Final = 5_000
 """Consumers that hold messages this long without an acknowledgement may be waiting for more."""
 RETURN_MS: Final = 86_400_000
@@ -49,11 +50,8 @@ async def first_obstacle(topic: Topic, shrinks_to: int | None, now_ms: int) -> s
     if found := next(chain(_obstacles(topic), of_shrink, _of_recent_use(topic, now_ms)), ""):
         return found
     for subscription in topic.durable_subscriptions():
-        if await _is_stuck(subscription, topic.log):
-            return (
-                f"subscription {subscription.name!r} has left an old message unacknowledged, and"
-                " would stop at a resize"
-            )
+        if risk := await _risk_of_stopping(subscription, topic.log, now_ms):
+            return f"subscription {subscription.name!r} {risk}"
     return ""
 
 
@@ -104,7 +102,7 @@ def _of_recent_use(topic: Topic, now_ms: int) -> Iterator[str]:
                 f"the consumers of subscription {subscription.name!r} hold messages without"
                 " acknowledging any, and would stop at a resize"
             )
-    if now_ms - topic.publishing.own_routing_ended_ms < RETURN_MS:
+    if now_ms - topic.own_routing.last_ms < RETURN_MS:
         yield "a producer that chooses partitions itself has used it within the last day"
 
 
@@ -119,13 +117,33 @@ def _absent_names(topic: Topic) -> Iterator[str]:
             )
 
 
-async def _is_stuck(subscription: Subscription, log: TopicLog) -> bool:
+async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: int) -> str:
+    """An ordered subscription passes a resize only when it has acknowledged all before it (Z3)."""
     cursor = subscription.cursor
-    if not subscription.dispatcher.mode.guarded or not cursor.acknowledged_above_floor:
-        return False
+    if not subscription.dispatcher.mode.guarded or not subscription.backlog_messages:
+        return ""
+    if _has_failed_message(subscription):
+        return "has a failed message, which would hold up all keys at a resize"
     oldest_ms = await _append_time_ms(log, cursor.floor)
-    newest_ms = await _append_time_ms(log, cursor.highest - 1)
-    return newest_ms - oldest_ms > STUCK_MS
+    if (
+        cursor.acknowledged_above_floor
+        and await _append_time_ms(log, cursor.highest - 1) - oldest_ms > STUCK_MS
+    ):
+        return "has left an old message unacknowledged, and would stop at a resize"
+    if now_ms - oldest_ms > STUCK_MS and not subscription.max_deliveries:
+        return (
+            "has an old backlog and no dead-letter policy, so one message that keeps failing would"
+            " stop it at a resize"
+        )
+    return ""
+
+
+def _has_failed_message(subscription: Subscription) -> bool:
+    for first in subscription.counts.delivered_at_least(1):
+        failed = subscription.counts.mask_delivered(first, 1)
+        if failed & ~subscription.cursor.mask(first, failed.bit_length()):
+            return True
+    return False
 
 
 async def _append_time_ms(log: TopicLog, ordinal: int) -> int:

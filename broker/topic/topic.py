@@ -38,6 +38,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import done
+from broker.topic.own_routing import OwnRouting
 from broker.topic.partition_layout import PartitionLayout
 from broker.topic.publishing.publish_gate import PublishGate
 from broker.topic.publishing.publishing import Publishing
@@ -182,6 +183,7 @@ class Topic:
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
         self.dead_letter_targets = DeadLetterTargets(self)
         self.layout = PartitionLayout(self, limits, clock)
+        self.own_routing = OwnRouting(self, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.fetcher: Fetcher | None = None
         self.memory: MemoryKeeper | None = None
@@ -192,8 +194,7 @@ class Topic:
         self._next_turn = context.turn.next
         self._notify_scheduled = False
         self._is_loaded = self._has_new_tenant_limits = False
-        self.closing = False
-        self.closed = False
+        self.closing = self.closed = False
         self.successor: BrokerRegistration | None = None
         """The broker to which `close` hands the topic over."""
         self.loaded_s = clock.monotonic_s()
@@ -644,6 +645,7 @@ class Topic:
             self.state.checkpoint(lambda _error: None)
         await self.log.managed.maintain()
         await self.dead_letter_targets.store()
+        await self.own_routing.store()
         failures = await _read_failures(
             self.replication.maintain,
             self.quota.maintain,
@@ -783,6 +785,7 @@ class Topic:
                     self.state.checkpoint(lambda _error: None)  # closing the log stores it
                 if not self.closed:
                     await self.dead_letter_targets.store()
+                    await self.own_routing.store()
                     await self.log.managed.close(self.successor, self.inactivity.at_close)
                     if self.successor is not None:
                         reason = TopicMoved(str(reason), str(self.successor.address))
@@ -798,6 +801,7 @@ class Topic:
         self.expiry_timer.close()
         self.forward_queues.close()
         self.dead_letter_targets.close()
+        self.own_routing.close()
         self.replication.close()
         self.compactor.close()
         self.owed.close()

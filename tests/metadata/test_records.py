@@ -132,6 +132,9 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "topic_keeping_limits": (
         replace(TOPIC, deleting=True, keeps_limits=True), encode_topic, decode_topic,
     ),
+    "topic_own_routing": (
+        replace(TOPIC, own_routing_ms=1_700_003_600_000), encode_topic, decode_topic,
+    ),
     "topic_deleting": (
         replace(TOPIC, deleting=True, doomed_ledgers=(LedgerId(40), LedgerId(41))),
         encode_topic, decode_topic,

@@ -9,6 +9,7 @@ from __future__ import annotations
 import heapq
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from broker.cluster.balance.hot_keys import hot_key_share
@@ -95,7 +96,9 @@ async def report(
             if load := loads.get(topic, 0.0):
                 load = min(load, _live_load_of(topic, now_s, limits.window_s))
             use = use_of(load, total, busy, limits)
-            partitions.append(_partition_load(topic, load, with_keys=is_hot(use, busy)))
+            is_just_loaded = now_s - topic.loaded_s < limits.grow_delay_s
+            report = _partition_load(topic, load, with_keys=is_hot(use, busy))
+            partitions.append(replace(report, is_just_loaded=is_just_loaded))
         if number % MEASURED_AT_ONCE == 0:
             await yield_to_loop()
     return BrokerLoad(

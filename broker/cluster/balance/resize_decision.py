@@ -171,6 +171,8 @@ def decide_resizes(
             continue
         growth = _growth(topic, brokers, allowed[topic.topic])
         trend = kept[topic.topic] = _updated(kept.get(topic.topic), topic, growth, now_s)
+        if any(one.report.is_just_loaded for one in topic.partitions):
+            continue  # a client that prevents the resize may not have reconnected yet
         if growth is not None and trend.short_since_s is not None:
             if now_s - trend.short_since_s >= limits.grow_delay_s:
                 due.append((-math.inf if topic.hot else trend.short_since_s, growth))

@@ -154,6 +154,11 @@ class ProducerSession:
         if self.outdated:
             on_outdated()
 
+    @property
+    def chooses_partition(self) -> bool:
+        """Whether the application chose this partition, and would not follow a resize."""
+        return self.has_router or (self.layout is None and not self.may_send_dead_letters)
+
     def set_layout(self, layout: Layout | None) -> None:
         """Accept batches again, if this is the topic's layout."""
         self.layout, self.outdated = layout, False

@@ -391,7 +391,7 @@ class Publishing:
         `exclusive_return_s`.
         """
         self.host.touch()
-        if session.has_router or (session.layout is None and not session.may_send_dead_letters):
+        if session.chooses_partition:
             self.own_routing_ended_ms = self._clock.wall_ms()
         self._decisions.drop_held(session)
         self._resends.drop(session)

@@ -175,6 +175,7 @@ class PartitionLoad:
         layout_partitions: The number of partitions after the last resize, or 0 without one.
         min_partitions: The lowest number of the policy `auto_resize_partitions`, or 0 without it.
         max_partitions: The highest number of that policy, or 0 without it.
+        is_just_loaded: Whether the clients of its last owner may still be reconnecting.
     """
 
     topic: str
@@ -184,6 +185,7 @@ class PartitionLoad:
     layout_partitions: int = 0
     min_partitions: int = 0
     max_partitions: int = 0
+    is_just_loaded: bool = False
 
 
 @dataclass(frozen=True, slots=True)

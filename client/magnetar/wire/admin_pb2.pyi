@@ -8594,6 +8594,7 @@ class PartitionLoad(_message.Message):
     LAYOUT_PARTITIONS_FIELD_NUMBER: _builtins.int
     MIN_PARTITIONS_FIELD_NUMBER: _builtins.int
     MAX_PARTITIONS_FIELD_NUMBER: _builtins.int
+    IS_JUST_LOADED_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     load: _builtins.float
     hot_key_share: _builtins.float
@@ -8603,6 +8604,8 @@ class PartitionLoad(_message.Message):
     min_partitions: _builtins.int
     """The range of the policy auto_resize_partitions, or 0."""
     max_partitions: _builtins.int
+    is_just_loaded: _builtins.bool
+    """Its clients may still be reconnecting."""
     def __init__(
         self,
         *,
@@ -8613,10 +8616,11 @@ class PartitionLoad(_message.Message):
         layout_partitions: _builtins.int = ...,
         min_partitions: _builtins.int = ...,
         max_partitions: _builtins.int = ...,
+        is_just_loaded: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hot_key_share", b"hot_key_share", "layout_epoch", b"layout_epoch", "layout_partitions", b"layout_partitions", "load", b"load", "max_partitions", b"max_partitions", "min_partitions", b"min_partitions", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hot_key_share", b"hot_key_share", "is_just_loaded", b"is_just_loaded", "layout_epoch", b"layout_epoch", "layout_partitions", b"layout_partitions", "load", b"load", "max_partitions", b"max_partitions", "min_partitions", b"min_partitions", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

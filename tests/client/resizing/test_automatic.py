@@ -16,8 +16,8 @@ from broker.cluster.balance.resize_decision import Resize, Size
 from broker.features.groups.feature import GROUP
 from broker.service.administration.resizing import Resizing
 from broker.settings import BalanceLimits
-from broker.topic import resize_obstacles
-from magnetar import Client, ConsumerType
+from broker.topic import own_routing, resize_obstacles
+from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.cli.app import app
 from magnetar.errors import (
     ConnectionFailed,
@@ -249,15 +249,93 @@ async def test_clients_that_would_not_follow_prevent_it_but_not_a_manual_resize(
     async with await client.create_producer(partition(1)):
         await refused(cluster, "^producer '[^ ]*' chooses partitions itself")
     await refused(cluster, "has used it within the last day")
-    await cluster.topics.unload(TOPIC)
     async with await client.create_producer(TOPIC, message_router=lambda *_: 1):
         await refused(cluster, "with its own router")
-    await cluster.topics.unload(TOPIC)
+    await cluster.topics.delete(TOPIC, force=True)
+    await cluster.create(2)
     async with await client.create_reader(partition(0)):
         await refused(cluster, "a reader, chooses partitions itself")
     await client.admin.subscriptions.create(partition(1), "single")
     await refused(cluster, "'single' belongs to single partitions")
     await cluster.resize(3)
+
+
+async def chooses_partition(cluster: Cluster) -> None:
+    async with await cluster.client.create_producer(partition(1)) as producer:
+        await producer.send(b"")
+
+
+async def test_a_day_of_own_routing_survives_an_unload_before_the_policy(cluster, monkeypatch):
+    await cluster.create(2)
+    await chooses_partition(cluster)
+    await cluster.topics.unload(TOPIC)
+    await set_policy(cluster, "1-8")
+
+    await refused(cluster, "has used it within the last day")
+    monkeypatch.setattr(resize_obstacles, "RETURN_MS", -2 * own_routing.STEP_MS)
+    await make(cluster, Size(2, 0), 3)
+
+
+async def test_a_day_of_own_routing_survives_a_crash():
+    limits = replace(LIMITS, balance=AT_ONCE, maintenance_interval_s=3_600)
+    async with InProcessCluster() as machine:
+        for name in ("crashes", "follows"):
+            node = await machine.start_broker(name, limits=limits)
+            async with Client(f"magnetar://{node.address}") as client:
+                cluster = Cluster(machine, [node], client)
+                if name == "follows":
+                    await refused(cluster, "has used it within the last day")
+                    break
+                await create_resizable(cluster, 2)
+                await chooses_partition(cluster)
+                log = node.broker.registry.get(partition(1)).log.managed
+                await eventually(lambda log=log: log.record.own_routing_ms)
+            await machine.kill(name)
+
+
+async def test_clients_get_time_to_return_after_a_load():
+    limits = replace(LIMITS, balance=replace(AT_ONCE, grow_delay_s=3_600))
+    async with running_cluster(1, limits) as cluster:
+        await cluster.create(2, "s")
+        await cluster.topics.unload(TOPIC)
+        await set_policy(cluster, "1-2")
+
+        assert await balance(cluster) == 2
+        for topic in cluster.nodes[0].broker.registry.all():
+            topic.loaded_s -= 3_600
+        assert await balance(cluster) == 1
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Failover])
+async def test_a_failed_message_prevents_it_until_it_is_acknowledged(cluster, kind):
+    await create_resizable(cluster, 1)
+    options = {"consumer_type": kind, "negative_ack_redelivery_delay_ms": 600_000}
+    consumer = await cluster.client.subscribe(TOPIC, "s", **options)
+    await (await cluster.traffic()).send(1)
+    consumer.negative_acknowledge(await consumer.receive(30_000))
+    owner = next(filter(None, (x.broker.registry.get(partition(0)) for x in cluster.nodes)))
+    await eventually(lambda: len(owner.subscription_named("s").counts))
+
+    await refused(cluster, "'s' has a failed message")
+    await consumer.close()
+    await cluster.topics.unload(TOPIC)
+    await refused(cluster, "'s' has a failed message")
+    await cluster.client.admin.subscriptions.skip(TOPIC, "s", 1)
+    await make(cluster, Size(1, 0), 2)
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Shared])
+async def test_an_old_backlog_that_could_fail_for_ever_prevents_it(cluster, monkeypatch, kind):
+    await create_resizable(cluster, 1)
+    await (await cluster.client.subscribe(TOPIC, "s", consumer_type=kind)).close()
+    await (await cluster.traffic()).send(1)
+    await cluster.topics.unload(TOPIC)
+    monkeypatch.setattr(resize_obstacles, "STUCK_MS", -1)
+
+    if kind is ConsumerType.KeyShared:
+        await refused(cluster, "'s' has an old backlog and no dead-letter policy")
+        await set_policy(cluster, "1-8", dead_letter_policies="s:3")
+    await make(cluster, Size(1, 0), 2)
 
 
 async def test_a_producer_name_prevents_it_unless_its_producer_is_known_to_follow(cluster):
@@ -411,7 +489,7 @@ async def test_doctor_says_what_prevents_a_growth_and_its_command_works(cluster)
     arguments = [*off.command.split()[1:], "--url", cluster.url]
     assert (await asyncio.to_thread(CliRunner().invoke, app, arguments)).exit_code == 0
     await set_policy(cluster, "1-3")
-    async with await cluster.client.create_reader(partition(0)):
+    async with await cluster.client.create_reader(partition(0), InitialPosition.Latest):
         assert await balance(cluster) == 1
         assert "a reader, chooses partitions itself" in (await finding(cluster)).problem
     await set_policy(cluster, "1-1")
