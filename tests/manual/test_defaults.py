@@ -88,7 +88,7 @@ async def test_a_consumer_can_ask_to_narrow_the_filter(shaped: Client, way):
 
     consumer = await getattr(shaped, way)(TOPIC, "s", filter="number = 7", replace_filter=True)
 
-    got = await (receive(consumer, 1) if way == "subscribe" else consumer.pull(wait_ms=30_000))
+    got = await (receive(consumer, 1) if way == "subscribe" else consumer.pull(wait_millis=30_000))
     assert numbers(got) == [7]
 
 

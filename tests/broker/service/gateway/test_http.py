@@ -10,6 +10,7 @@ import aiohttp
 import pytest
 
 from broker.settings import GatewayLimits
+from magnetar import Client, ConsumerType
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, waiting_pulls
 from tests.support.waiting import eventually
@@ -168,3 +169,17 @@ async def test_requests_are_counted_apart_from_administration_and_not_audited(re
     assert "gateway_requests_total 2.0" in metrics
     assert "gateway_failed_requests_total 1.0" in metrics
     assert "secret" not in caplog.text
+
+
+async def test_a_subscription_starts_at_the_earliest_message_and_keeps_its_backlog(two, rest):
+    messages = [{"payload": tag, "tag": tag} for tag in "abc"]
+    await rest("POST", f"{ORDERS}/publish", {"messages": messages})
+    assert (await rest("PUT", "persistent/public/default/orders/subscription/s"))[0] == 204
+    async with Client(f"magnetar://{two.far.node.address}") as application:
+        await (await application.subscribe(TOPIC, "s", consumer_type=ConsumerType.Shared)).close()
+
+    _, refusal = await rest("POST", f"{S}/receive", {"tags": "c"})
+    assert "could discard a backlog" in refusal["reason"]
+    assert await two.backlog() == 3
+
+    assert [one["payload"] for one in await receive(rest, tags="c", replaceFilter=True)] == ["c"]
