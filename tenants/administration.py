@@ -53,12 +53,14 @@ from tenants.errors import NamespaceNotFound, PolicyError
 from tenants.expiry_periods import with_policies
 from tenants.global_order import check_partitions_keep_order
 from tenants.policies import (
+    CREATED_BY_KAFKA,
     MESSAGE_SIZE,
     Level,
     TopicPolicies,
     check_names,
     checked_from_store,
     checked_to_store,
+    has_kafka_default,
     with_message_size_split,
 )
 from tenants.roles import check_roles
@@ -635,6 +637,12 @@ def _changed(
     updated = {name: value for name, value in changes.items() if value is not None}
     merged = {**stored, **checked_to_store(updated, level)}
     kept = {name: value for name, value in merged.items() if name not in removed}
+    if (
+        "retention_minutes" in updated
+        and CREATED_BY_KAFKA not in updated
+        and has_kafka_default(kept)
+    ):
+        del kept[CREATED_BY_KAFKA]  # or else the value would not count as set
     return with_message_size_split(kept) if MESSAGE_SIZE in changes else kept
 
 

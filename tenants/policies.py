@@ -55,6 +55,10 @@ DEFAULT_RETENTION_MINUTES: Final = {
     RETENTION_FOR_MQTT: 24 * 60,
 }
 """The retention that each of these policies gives a topic for which none is set."""
+KAFKA_RETENTION_MINUTES: Final = DEFAULT_RETENTION_MINUTES[RETENTION_FOR_KAFKA]
+CREATED_BY_KAFKA: Final = "created_by_kafka"
+KAFKA_TOPIC: Final = {CREATED_BY_KAFKA: True, "retention_minutes": KAFKA_RETENTION_MINUTES}
+"""What a topic stores for Kafka's default. Only older brokers and peers obey the second field."""
 MAX_LAG_MS: Final = INT64_MAX // 2
 MINUTE_MS: Final = 60_000
 KIB: Final = 1024
@@ -724,6 +728,12 @@ class TopicPolicies:
         False,
         "Whether shared subscriptions deliver the messages of a higher `priority` first.",
     )
+    created_by_kafka: bool = _setting(
+        PolicyGroup.PROTOCOLS,
+        False,
+        "Whether `retention_minutes` is seven days if no level sets it, with all the effects of"
+        " setting it. A Kafka client that creates a topic without a retention turns it on.",
+    )
     retention_for_kafka: bool = _setting(
         PolicyGroup.PROTOCOLS,
         False,
@@ -944,20 +954,27 @@ class TopicPolicies:
         PolicyError if the resulting policies are inconsistent.
         """
         policies = dataclasses.replace(self, **changes)  # type: ignore[arg-type]
-        by_size = policies.retention_bytes > 0 and "retention_minutes" not in changes
+        values = {**self._retention_values(), **changes}
+        minutes = default_retention_minutes(values)
+        if minutes and policies.created_by_kafka:
+            values["retention_minutes"] = minutes
+            policies, minutes = dataclasses.replace(policies, retention_minutes=minutes), 0
         return dataclasses.replace(
             policies,
-            kept_by_size=by_size,
-            default_retention_minutes=default_retention_minutes(
-                {**self._retention_values(), **changes}
-            ),
+            kept_by_size=policies.retention_bytes > 0 and "retention_minutes" not in values,
+            default_retention_minutes=minutes,
             deduplication_is_set="deduplication" in changes,
             set_for_topic=set_for_topic,
             set_anywhere=self.set_anywhere.union(changes),
         )
 
     def _retention_values(self) -> dict[str, PolicyValue]:
-        names = ("retention_minutes", "retention_bytes", *DEFAULT_RETENTION_MINUTES)
+        names = (
+            "retention_minutes",
+            "retention_bytes",
+            CREATED_BY_KAFKA,
+            *DEFAULT_RETENTION_MINUTES,
+        )
         return {name: getattr(self, name) for name in names if not self.is_default(name)}
 
     def is_default(self, name: str) -> bool:
@@ -967,7 +984,11 @@ class TopicPolicies:
 
 def default_retention_minutes(values: Mapping[str, PolicyValue]) -> int:
     """Return the longest default retention that the set policies ask for, or 0 if one is set."""
-    if "retention_minutes" in values or values.get("retention_bytes", UNLIMITED) != UNLIMITED:
+    if "retention_minutes" in values:
+        return 0
+    if values.get(CREATED_BY_KAFKA):
+        return KAFKA_RETENTION_MINUTES
+    if values.get("retention_bytes", UNLIMITED) != UNLIMITED:
         return 0
     asked = (minutes for name, minutes in DEFAULT_RETENTION_MINUTES.items() if values.get(name))
     return max(asked, default=0)
@@ -989,7 +1010,7 @@ _BY_NAME: Final = {setting.name: setting for setting in SETTINGS}
 def checked_to_store(changes: Mapping[str, object], level: Level) -> dict[str, PolicyValue]:
     """Validate and return the policies to store at a level. Raises PolicyError."""
     check_names(changes)
-    return checked_from_store(changes, level)
+    return {name: _BY_NAME[name].check(value, level) for name, value in changes.items()}
 
 
 def check_names(names: Iterable[str]) -> None:
@@ -1018,11 +1039,18 @@ def checked_from_store(stored: Mapping[str, object], level: Level) -> dict[str, 
     """Validate and return the known policies stored at a level. Raises PolicyError."""
     if LARGE_MESSAGE_SIZE in stored and stored.get(MESSAGE_SIZE) == OLD_MAX_MESSAGE_SIZE_BYTES:
         stored = {**stored, MESSAGE_SIZE: stored[LARGE_MESSAGE_SIZE]}
+    if level is Level.TOPIC and has_kafka_default(stored):
+        stored = {name: value for name, value in stored.items() if name != "retention_minutes"}
     return {
         name: _BY_NAME[name].check(value, level)
         for name, value in stored.items()
         if name in _BY_NAME
     }
+
+
+def has_kafka_default(stored: Mapping[str, object]) -> bool:
+    """Return whether a topic's stored `retention_minutes` is only Kafka's default."""
+    return all(stored.get(name) == value for name, value in KAFKA_TOPIC.items())
 
 
 def with_message_size_split(policies: Mapping[str, Any]) -> dict[str, Any]:

@@ -257,6 +257,33 @@ CATALOG = (
         symptom="whose timestamp has not expired",
     ),
     Mutant(
+        "kafka_gets_no_default_retention",
+        "records of a topic that Kafka has not created go as soon as they are acknowledged",
+        (Change("broker/protocols/kafka/produce.py", "await client.keep_records(name)", "pass"),),
+        sites=1,
+        steps=("keep_until_deleted", "unload"),
+        symptom="within Kafka's retention",
+    ),
+    Mutant(
+        "seek_passes_the_start_offset",
+        "a seek brings back the records that DeleteRecords has deleted",
+        (
+            Change(
+                "broker/topic/subscriptions/positioning.py",
+                "return min(self._subscription.cursor.floor, self._log.offsets.start)",
+                "return 0",
+            ),
+            Change(
+                "broker/topic/subscriptions/subscription.py",
+                "self.progress.seek(floor, self._log.offsets.start)",
+                "self.progress.seek(floor)",
+            ),
+        ),
+        sites=1,
+        steps=("keep_until_deleted", "unload"),
+        symptom="delivers a deleted record",
+    ),
+    Mutant(
         "full_listener_drops_messages",
         "Q8: a full queue in memory drops unacknowledged messages instead of spilling them",
         (

@@ -58,7 +58,7 @@ _NOT_PER_PORT = {
     "It is an option of one protocol.": """
         mqtt_joins_amq_topic kafka_delay_headers kafka_replication_factor kafka_configs
         rocketmq_group_order rocketmq_group_start retention_for_kafka retention_for_rocketmq
-        retention_for_mqtt""",
+        retention_for_mqtt created_by_kafka""",
 }
 NOT_PER_PORT = {name: why for why, names in _NOT_PER_PORT.items() for name in names.split()}
 """The reason why a setting has no check."""

@@ -49,6 +49,7 @@ DISCARDING = [
     ("retention_for_kafka=true", "retention_minutes=7d"),
     ("retention_for_rocketmq=true", "retention_for_rocketmq=false"),
     ("", "retention_for_mqtt=true"),
+    ("", "created_by_kafka=true"),
     ("expiry_suspended=true", "expiry_suspended=false"),
     ("backlog_quota_bytes=1GB", EVICTS),
     (EVICTS, "backlog_quota_bytes=0"),

@@ -27,11 +27,11 @@ from tenants.kafka_cleanup import (
 )
 from tenants.kafka_replicas import replication_factor
 from tenants.policies import (
-    DEFAULT_RETENTION_MINUTES,
     INT64_MAX,
+    KAFKA_RETENTION_MINUTES,
+    KAFKA_TOPIC,
     MINUTE_MS,
     OLD_MAX_MESSAGE_SIZE_BYTES,
-    RETENTION_FOR_KAFKA,
     SETTINGS,
     UNLIMITED,
     PolicyValue,
@@ -39,7 +39,6 @@ from tenants.policies import (
 )
 
 STORED: Final = "kafka_configs"
-KAFKA_RETENTION_MINUTES: Final = DEFAULT_RETENTION_MINUTES[RETENTION_FOR_KAFKA]
 RETENTION_POLICIES: Final = frozenset({"retention_minutes", "retention_bytes"})
 MAX_MESSAGE_BYTES: Final = "max.message.bytes"
 COMPACTION_THRESHOLD_BYTES: Final = 64 << 20
@@ -190,7 +189,7 @@ def changes_for(
     old, new = _mapped_policies(before), _mapped_policies(after)
     changes |= {name: new.get(name) for name in old | new if old.get(name) != new.get(name)}
     if changes.get("retention_minutes", 0) is None and not inherits_retention:
-        changes["retention_minutes"] = KAFKA_RETENTION_MINUTES
+        changes |= KAFKA_TOPIC
     changes.update(tiering.changes_for(before, after, has_store))
     return changes | _cleanup_changes(before, after, own)
 

@@ -312,6 +312,7 @@ class Producers:
         _, partition, producer_id = key
         await broker.permit(client.principal, PRODUCE, Resource.of(name))
         topic = (await client.describe_authorized(name)).partition(partition).full
+        await client.keep_records(name)
         suffix = producer_id if producer_id >= 0 else f"x{broker.random.getrandbits(64):x}"
         producer = Producer(self, key)
         try:

@@ -27,7 +27,7 @@ from magnetar.topic import TopicName
 from metadata.partitioned_topics import MAX_PARTITIONS
 from tenants.acl_index import ALTER_CONFIGS, CREATE, DESCRIBE, DESCRIBE_CONFIGS
 from tenants.kafka_replicas import replication_factor
-from tenants.policies import RETENTION_FOR_KAFKA, PolicyValue, TopicPolicies
+from tenants.policies import CREATED_BY_KAFKA, KAFKA_TOPIC, PolicyValue, TopicPolicies
 
 TOPIC, BROKER = 2, 4
 """The kinds of resources that have configs."""
@@ -85,7 +85,7 @@ async def _create(
         changes |= configs.changes_for({}, given, inherits_retention=True, has_store=has_store)
         has_retention = inherits or bool(configs.RETENTION_POLICIES & (stored.keys() - replaced))
         if not has_retention and changes.get("retention_minutes") is None:
-            changes["retention_minutes"] = configs.KAFKA_RETENTION_MINUTES
+            changes |= KAFKA_TOPIC
         return changes | quorums
 
     await api.tenants.check_topic_policies(changes_for({}))
@@ -136,7 +136,7 @@ class Topics:
                 result.topic_id = client.topic_id(await client.describe_authorized(name))
                 policies = await _policies(api, name)
             elif not await _inherits_retention(client, name):
-                policies = policies.overlay({RETENTION_FOR_KAFKA: True}, policies.set_for_topic)
+                policies = policies.overlay({CREATED_BY_KAFKA: True}, policies.set_for_topic)
         result.partitions, result.replication_factor = (
             partitions,
             factor or replication_factor(policies),

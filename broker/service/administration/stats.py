@@ -183,7 +183,11 @@ async def _stored_messages(topic: Topic) -> int:
         first = await topic.log.first_ordinal_of(ledgers[0].ledger_id)
     except MagnetarError:  # the bookies are unavailable; `blocked` may give the reason
         return UNKNOWN
-    return 0 if first is None else topic.log.messages_between(first, topic.log.end_ordinal)
+    if first is None:
+        return 0
+    floors = (one.lowest_floor for one in topic.durable_subscriptions())
+    start = min(floors, default=topic.log.offsets.start)
+    return topic.log.messages_between(max(first, start), topic.log.end_ordinal)
 
 
 def _producers(topic: Topic) -> tuple[ProducerStats, ...]:

@@ -19,6 +19,7 @@ from broker.protocols.kafka.messages.topics import (
     ConfigChanges,
     IncrementalAlterConfigsRequest,
 )
+from magnetar import InitialPosition
 from magnetar.entry import kafka
 from magnetar.errors import MessageNotFound, OperationTimeout
 from magnetar.murmur3 import murmur3_32
@@ -299,6 +300,27 @@ async def retain_future_timestamp(world: World, site: Site) -> None:
         await require_eventually(is_deleted, f"retention has deleted the expired record of {name}")
         is_kept = await start() == offsets[1]
         require(is_kept, LOST, f"{name} lacks a record whose timestamp has not expired")
+
+
+@step(1, active_site)
+async def keep_until_deleted(world: World, site: Site) -> None:
+    """Without a retention, acknowledged records stay for Kafka, until a client deletes them."""
+    async with temporary_topic(site, {}) as name:
+        await site.admin.subscriptions.create(name.full, "worker")
+        content = wire.batch((world.clock.wall_ms(), None, b"x", ()))
+        await _at_leader(site, "root", name, lambda x: x.produce(name.local, content))
+        await site.admin.subscriptions.clear_backlog(name.full, "worker")
+        await site.admin.topics.unload(name.full)
+
+        async def replayed() -> int:
+            await site.admin.subscriptions.seek(name.full, "worker", InitialPosition.Earliest)
+            return await site.admin.subscriptions.clear_backlog(name.full, "worker")
+
+        await _at_leader(site, "root", name, lambda x: x.offset(name.local, -2))
+        await site.maintain()
+        require(await replayed() == 1, LOST, f"{name} lacks a record within Kafka's retention")
+        await _at_leader(site, "root", name, lambda x: x.trim(name.local, -1))
+        require(not await replayed(), MANUAL, f"{name} delivers a deleted record")
 
 
 @dataclass

@@ -99,6 +99,7 @@ async def test_operators_do_not_find_them(raw, sdk, ids):
     messages = sdk.admin.messages
 
     assert [one.data async for page in messages.search("r") for one in page.messages] == KEPT
+    assert (await sdk.admin.topics.stats("r")).messages == len(KEPT)
     assert [*await messages.first_ids("r", 0)] == [ids[3]]
     assert (await messages.get("r", ids[3])).data == KEPT[0]
     for call in (messages.get, messages.trace):

@@ -55,7 +55,7 @@ async def test_an_illegal_name_is_refused(raw, name):
 async def test_a_topic_is_created_on_first_use_if_request_and_policy_allow(raw, sdk):
     await sdk.admin.policies.set({"auto_create_partitions": 3}, namespace="public/default")
     assert len((await raw.metadata("new", may_create=True)).partitions) == 3
-    assert await sdk.admin.policies.get(topic="new") == {"retention_minutes": WEEK_MINUTES}
+    assert await sdk.admin.policies.get(topic="new") == {"created_by_kafka": True}
 
     await sdk.admin.policies.set({"auto_create_topics": False}, namespace="public/default")
     assert (await raw.metadata("more", may_create=True)).error == Code.UNKNOWN_TOPIC_OR_PARTITION
