@@ -2376,8 +2376,8 @@ CATALOG: tuple[Mutant, ...] = (
         "M24: a key is released before the returns of its messages in transit are confirmed",
         (
             "client/magnetar/receiving/unconfirmed_returns.py",
-            "                self.add(held, place)\n",
-            "",
+            "self.add(held, place)",
+            "held is ALL_KEYS and self.add(held, place)",
         ),
         workload="order",
     ),
