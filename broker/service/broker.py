@@ -285,7 +285,7 @@ class Broker:
             known = await self.schemas.check(name, schema, automatic=True)
         opened = await (self.parts.leaders.open if access.at_leader else self._locator.open)(name)
         forwards = is_forwarding(producer_name) and may_be_broker
-        if opened.standby and not forwards:  # dead letters stay at their site
+        if opened.standby and not forwards:  # its consumers can still fail messages
             raise NotOwner(f"{name.full}: {opened.standby}")
         if schema is None and not forwards:
             await self.schemas.check_no_schema(name, opened.policies)

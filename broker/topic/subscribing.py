@@ -28,6 +28,7 @@ from broker.topic.state.state_records import (
 )
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions import broadcast_groups
+from broker.topic.subscriptions.addressed import skip_addressed
 from broker.topic.subscriptions.admission import attach
 from broker.topic.subscriptions.agreement import settings_of
 from broker.topic.subscriptions.by_name import Subscriptions
@@ -269,6 +270,7 @@ class Subscribing:
             records = [created, *found.set_settings(settings)]
             if durable:
                 found.created = asyncio.ensure_future(self._write(*records))
+            skip_addressed(found, self._log)
         if found.created is not None:
             await shield(found.created)  # concurrent callers wait for the same write
         return found

@@ -43,6 +43,7 @@ async def check_standby(world: World) -> None:
     """Wait until the standby has all owed messages and replication is idle in both directions."""
     for subscription in world.model.subscriptions:
         await repeat_check(partial(check_backlog, world, subscription, world.standby))
+        await repeat_check(partial(_check_copied_letters, world, subscription))
     for topic in world.model.topics.values():
         for site in world.sites:
             await repeat_check(partial(_check_links, site, topic))
@@ -77,6 +78,7 @@ def _check_messages(
     world: World, subscription: Subscription, backlog: Sequence[StoredMessage]
 ) -> None:
     world.require_committed(backlog, subscription)
+    world.require_own(backlog, subscription, subscription.name)
     copies = Counter((number_of(one), one.properties.get("redriven.from")) for one in backlog)
     # A compacted topic appends a value again if an older one of its key has followed it (G11).
     repeated = subscription.topic.ahead_of_refill if subscription.topic.compacted_keys else ()
@@ -96,15 +98,28 @@ def _check_messages(
         require(not foreign, MANUAL, f"{subscription.topic} was never sent {listed(foreign)}")
 
 
+async def dead_letters_at(site: Site, subscription: Subscription) -> list[StoredMessage]:
+    """Return the dead letters that wait for a redrive."""
+    try:
+        topic = full(subscription.dead_letter_topic)
+        return [*await site.admin.subscriptions.peek(topic, REDRIVE, ALL)]
+    except (TopicNotFound, SubscriptionNotFound):
+        return []
+
+
+async def _check_copied_letters(world: World, subscription: Subscription) -> None:
+    topic, standby = subscription.dead_letter_topic, world.standby
+    if known := world.model.dead_letters.get((world.active.name, topic)):
+        missing = known - set(map(number_of, await dead_letters_at(standby, subscription)))
+        require(not missing, LOST, f"{standby} lacks the dead letters {listed(missing)} of {topic}")
+
+
 async def check_dead_letters(world: World, subscription: Subscription) -> set[int]:
     """Check that all dead letters really failed and that none vanished, and return them."""
     model, topic = world.model, subscription.dead_letter_topic
     if subscription.name not in model.min_deliveries:
         return set()
-    try:
-        found = set(map(number_of, await world.admin.subscriptions.peek(full(topic), REDRIVE, ALL)))
-    except (TopicNotFound, SubscriptionNotFound):
-        found = set()
+    found = set(map(number_of, await dead_letters_at(world.active, subscription)))
     healthy = [one for one in found if not model.may_be_dead_letter(subscription.name, one)]
     require(
         not healthy,

@@ -59,6 +59,8 @@ class Subscription:
     options: Options | None = None
     """The options, or None until a consumer sets them at the active site."""
     owed: set[int] = field(default_factory=set)
+    redriven: set[int] = field(default_factory=set)
+    """The messages that it may be owed as redriven copies, which nobody else gets."""
     has_dead_letters: bool = False
     """Whether it has made a dead letter since the last redrive."""
 
@@ -108,8 +110,10 @@ class Topic:
 
     @property
     def stored(self) -> set[int]:
-        """The messages that the topic certainly still has."""
-        return self.retained.union(*(one.owed for one in self.subscriptions.values()))
+        """The messages that the topic certainly still has for everyone."""
+        return self.retained.union(
+            *(one.owed - one.redriven for one in self.subscriptions.values())
+        )
 
 
 @dataclass
@@ -233,8 +237,8 @@ class Model:
             for topic in self.topics.values():
                 topic.retained.clear()
 
-    def leave_dead_letters_behind(self) -> None:
-        """Stop expecting possible dead letters, which stay at the site where they failed."""
+    def forget_possible_dead_letters(self) -> None:
+        """Stop expecting possible dead letters, because the model restores no dead-letter topic."""
         for one in self.subscriptions:
             one.owed = {n for n in one.owed if not self.may_be_dead_letter(one.name, n)}
 

@@ -488,4 +488,48 @@ CATALOG = (
         steps=("publish_with_used_id",),
         symptom="was confirmed with the id of another message",
     ),
+    Mutant(
+        "redrive_reaches_everyone",
+        "a redriven message is appended as an ordinary one",
+        (
+            Change(
+                "broker/topic/forwarding/copies.py",
+                "encode_provenance(copy.origin, copy.recipient)",
+                "encode_provenance(copy.origin)",
+            ),
+        ),
+        sites=1,
+        steps=("subscribe", "publish", "fail", "redrive"),
+        symptom="were redriven for another",
+    ),
+    Mutant(
+        "dead_letters_stay_at_their_site",
+        "the acknowledgement of a dead letter's original is replicated, but the letter is not",
+        (
+            Change(
+                "broker/topic/replication/selection.py",
+                "    if not header.properties_bytes:\n",
+                "    if header.flags & Flag.PROVENANCE and b'dead_letter.topic' in bytes(batch):\n"
+                "        return full_mask(header.count)\n"
+                "    if not header.properties_bytes:\n",
+            ),
+        ),
+        sites=2,
+        steps=("turn_replication_on", "publish", "fail", "lose_site"),
+        symptom="lacks the dead letters",
+    ),
+    Mutant(
+        "acknowledgement_overtakes_dead_letter",
+        "G18: the acknowledgement of a dead letter's original is sent at once",
+        (
+            Change(
+                "broker/topic/replication/topic_replication.py",
+                "self._withholding.add(plan.name, plan.target, plan.parts)",
+                "pass",
+            ),
+        ),
+        sites=2,
+        steps=("turn_replication_on", "publish", "fail", "fail_while_dead_letters_lag"),
+        symptom="has dropped .* too early",
+    ),
 )

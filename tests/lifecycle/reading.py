@@ -54,6 +54,7 @@ async def read_all(world: World, site: Site, topic: object, *, compacted: bool) 
     except TopicNotFound as error:
         raise Violation(LOST, f"{topic} is gone at {site}: {error}") from None
     world.require_committed(found, f"a reader of {topic} at {site}")
+    world.require_own(found, f"a reader of {topic} at {site}")
     world.note_ids(site, found)
     return found
 

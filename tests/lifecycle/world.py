@@ -10,6 +10,7 @@ from random import Random
 
 from magnetar import Client, ConsumerType, InitialPosition, Message
 from magnetar.admin.admin import Admin
+from magnetar.dead_letter import REDRIVEN_FROM
 from magnetar.errors import ConsumerBusy, MagnetarError
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.ticket import Ticket
@@ -155,6 +156,15 @@ class World:
     def require_committed(self, messages: Iterable[Message], who: object) -> None:
         found = self.uncommitted.intersection(map(number_of, messages))
         require(not found, MANUAL, f"{who} shows {listed(found)}, which are not committed")
+
+    @staticmethod
+    def require_own(messages: Iterable[Message], who: object, subscription: str = "") -> None:
+        """Check that no message was redriven for another subscription. A reader has none."""
+        own = f"-{subscription}-dead"
+        found = {
+            number_of(one) for one in messages if own not in one.properties.get(REDRIVEN_FROM, own)
+        }
+        require(not found, MANUAL, f"{who} gets {listed(found)}, which were redriven for another")
 
     def note_ids(self, site: Site, messages: Iterable[Message]) -> None:
         for message in messages:
@@ -446,6 +456,7 @@ class World:
 
     def take(self, worker: Worker, messages: list[Message]) -> None:
         self.require_committed(messages, worker)
+        self.require_own(messages, worker, worker.subscription)
         if worker.site is not None:
             self.note_ids(worker.site, messages)
         taken = set(map(id, messages))

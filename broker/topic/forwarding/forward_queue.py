@@ -159,6 +159,8 @@ class ForwardQueue:
         """Called when the target has stored a batch, before its originals are acknowledged."""
         self.target_subscription = ""
         """A subscription to create at the target before the first message is sent."""
+        self.creates_target = True
+        """Whether a missing target is created, if its namespace allows that."""
         self.roles: tuple[str, ...] = ()
         """The roles that must be allowed to publish to the target. Checked before each batch."""
         self.routes: PartitionRoutes | None = None
@@ -335,6 +337,9 @@ class ForwardQueue:
 
     async def _open(self) -> ForwardProducer:
         if self._producer is None:
+            forwarder, topic = self._context.forwarder, TopicName.parse(self.target).base.full
+            if not (self.creates_target or await forwarder.exists(topic)):
+                raise TopicNotFound(f"topic {topic} no longer exists")
             # Only a producer that this queue released cleanly knows the last sequence id.
             fresh = not self._released or self.plan is not None
             self._producer = await self._context.forwarder.open(
@@ -440,10 +445,7 @@ class ForwardQueue:
             if not batch.copies[0].recipient:
                 raise
             self._clear_plan(plan)
-            self._discard_producer()
-            for piece in batch.pieces:
-                piece.queued.labels.refused(error)
-            self._waiting.put_back(batch.pieces)  # where those of cancelled labels are dropped
+            self._drop_refused(batch, error)
             return
         self._context.counters.forwarded_messages += plan.count
         if epoch == self._host.epoch:
@@ -452,6 +454,17 @@ class ForwardQueue:
         sent, batch.pieces = batch.pieces, []
         for piece in sent:
             self._settle(piece.queued, piece.mask)
+
+    def _drop_refused(self, batch: ForwardBatch, error: MagnetarError) -> None:
+        """Give up all messages for the recipient that the target has refused."""
+        self._discard_producer()
+        for piece in batch.pieces:
+            piece.queued.labels.refused(error)
+        for piece in [*batch.pieces, *self._waiting.take_all()]:
+            if piece.queued.labels.cancelled:
+                self._forget(piece.queued)
+            else:
+                self._waiting.add(piece)
 
     def _too_large(self, size_bytes: int, producer: ForwardProducer) -> MessageTooLarge:
         remedy = (

@@ -403,9 +403,9 @@ class Redrive:
             self._last_move_s = self._clock.monotonic_s()
             self._moved.set()
 
-        self._host.forward_queues.queue(self._request.subscription, target).enqueue(
-            entry, mask, labels, settled
-        )
+        queue = self._host.forward_queues.queue(self._request.subscription, target)
+        queue.creates_target = not destination.recipient
+        queue.enqueue(entry, mask, labels, settled)
 
     async def _target(self, view: EntryView, entry: StoredEntry, index: int) -> Destination | None:
         """Return where a message is redriven to, or None if the filter rejects it."""

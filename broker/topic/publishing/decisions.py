@@ -121,8 +121,11 @@ class Decisions:
         if batch.header.flags & Flag.DELIVER_AT:
             self._publish_later(batch)
         elif self._is_for_the_log(batch):
-            if batch.session.may_send_dead_letters:
-                self._host.storing(batch.session.producer_name, batch.body)
+            if batch.session.may_send_dead_letters and (
+                refusal := self._host.storing(batch.session.producer_name, batch.body)
+            ):
+                self._refuse(batch, refusal)
+                return
             if self._tenant.max_storage_bytes and self._log.managed.persistent:
                 self._tenant.storage_bytes += len(batch.body)
             self._appending.append(batch)

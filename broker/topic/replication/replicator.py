@@ -453,6 +453,8 @@ class Replicator:
             dropped_messages=self.cursor.dropped_messages,
             values_status=self.values.status,
             missing_values=self.values.missing,
+            confirmed_offset=first,
+            end_offset=log.end_ordinal,
         )
         if self._replica.topic.policies.failover_pending and not stats.waiting:
             return replace(stats, waiting=values_gap(stats))  # release 0.3 reports only this field

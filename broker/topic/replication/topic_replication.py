@@ -462,6 +462,7 @@ class TopicReplication:
                 backlog_messages=log.end_ordinal,
                 backlog_bytes=log.managed.size_bytes,
                 waiting=self._problem,
+                end_offset=log.end_ordinal,
             )
             for route in self.routes
         )

@@ -38,7 +38,7 @@ class _Goal:
 def _is_at_peers(part: TopicStats, end: int) -> bool:
     """Return whether a peer has the messages below an offset, and no connected peer lacks them."""
     links = part.replication
-    lacking = [one for one in links if one.backlog_messages]
+    lacking = [one for one in links if one.backlog_messages and one.confirmed_offset < end]
     return len(lacking) < len(links) and not any(one.connected for one in lacking)
 
 
@@ -139,4 +139,4 @@ class Withholding:
 def _ends(parts: Iterable[TopicStats]) -> Iterator[tuple[str, int]]:
     for part in parts:
         if part.replication:
-            yield part.topic, part.messages
+            yield part.topic, part.replication[0].end_offset

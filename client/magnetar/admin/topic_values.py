@@ -402,6 +402,8 @@ class ReplicationStats:
             runs release 0.3 or older. Empty if the topic is not compacted.
         missing_values: The number of values that the peer lacked in the last comparison, and could
             not be given.
+        confirmed_offset: The offset below which the peer has confirmed this cluster's log.
+        end_offset: The offset after the last message of that log.
     """
 
     cluster: str
@@ -416,6 +418,8 @@ class ReplicationStats:
     dropped_messages: int = 0
     values_status: str = ""
     missing_values: int = 0
+    confirmed_offset: int = 0
+    end_offset: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from magnetar import Message
-from tests.lifecycle.checks import check_backlog, check_dead_letters
+from magnetar.admin.topic_values import StoredMessage
+from magnetar.dead_letter import FAILED_AT_MS
+from tests.lifecycle.checks import check_backlog, check_dead_letters, check_standby, dead_letters_at
 from tests.lifecycle.model import BY_PATTERN, Subscription, Topic
+from tests.lifecycle.sites import Site
 from tests.lifecycle.steps.registry import open_subscriptions, step, subscriptions, topics
 from tests.lifecycle.verdict import (
     LOST,
@@ -14,6 +18,7 @@ from tests.lifecycle.verdict import (
     Violation,
     attempts,
     listed,
+    repeat_check,
     require,
     require_eventually,
 )
@@ -155,18 +160,34 @@ async def fail(world: World, subscription: Subscription) -> None:
 
 @step(2, lambda world: [one for one in open_subscriptions(world) if one.has_dead_letters])
 async def redrive(world: World, subscription: Subscription) -> None:
-    """Redrive dead letters, which return as new messages for all subscriptions of the topic."""
+    """Redrive dead letters, which return as new messages for this subscription, at all sites."""
     subscription.has_dead_letters = False
     if not (letters := await check_dead_letters(world, subscription)):
         return
     world.note(listed(letters))
-    report = await world.active.operator.redrive(full(subscription.dead_letter_topic))
+    site, before = world.active, _identities(await dead_letters_at(world.active, subscription))
+    if world.replicating and world.chance(0.3):
+        await check_standby(world)
+        site = world.standby
+    report = await site.operator.redrive(full(subscription.dead_letter_topic))
     require(report.moved >= len(letters), LOST, f"the redrive of {listed(letters)}: {report}")
     for (_, topic), known in world.model.dead_letters.items():
         if topic == subscription.dead_letter_topic:
             known -= letters
     subscription.topic.sent |= letters
-    world.model.confirm(subscription.topic, letters)
+    subscription.redriven |= letters
+    subscription.owe(letters)
+
+    async def check_moved(site: Site) -> None:
+        left = before & _identities(await dead_letters_at(site, subscription))
+        require(not left, MANUAL, f"{site} would redrive {listed(n for n, _ in left)} again")
+
+    for site in world.current_sites:
+        await repeat_check(partial(check_moved, site))
+
+
+def _identities(letters: list[StoredMessage]) -> set[tuple[int, str]]:
+    return {(number_of(one), one.properties[FAILED_AT_MS]) for one in letters}
 
 
 async def work(world: World, subscription: Subscription, is_done, victim: int = 0) -> None:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from magnetar.admin.topic_values import FailoverStatus
 from magnetar.errors import ResourceNotFound
 from server.local.ports import LOOPBACK
-from tests.lifecycle.checks import check_all, check_backlog, check_standby
+from tests.lifecycle.checks import ALL, check_all, check_backlog, check_standby, dead_letters_at
 from tests.lifecycle.model import Subscription, Topic
 from tests.lifecycle.reading import check_log, check_log_at, check_readable, check_topic_at
 from tests.lifecycle.sites import Site
@@ -13,8 +15,17 @@ from tests.lifecycle.steps.consuming import work
 from tests.lifecycle.steps.publishing import release_delayed, until_due
 from tests.lifecycle.steps.registry import logs, open_subscriptions, open_topics, step, topics
 from tests.lifecycle.steps.retaining import until_policies_apply
-from tests.lifecycle.verdict import MANUAL, Violation, attempts, require_eventually
-from tests.lifecycle.world import NAMESPACE, World, full
+from tests.lifecycle.verdict import (
+    LOST,
+    MANUAL,
+    Violation,
+    attempts,
+    listed,
+    repeat_check,
+    require,
+    require_eventually,
+)
+from tests.lifecycle.world import NAMESPACE, World, full, number_of, path
 from tests.support.long_link import MBIT, LongLink
 
 
@@ -82,6 +93,44 @@ async def publish_over_slow_link(world: World, topic: Topic) -> None:
         await world.admin.clusters.update(standby.name, standby.url)
 
 
+def _with_dead_letters(world: World) -> list[Subscription]:
+    return [
+        one
+        for one in open_subscriptions(world)
+        if world.replicating and one.has_dead_letters and one.options and one.options.max_deliveries
+    ]
+
+
+@step(3, _with_dead_letters)
+async def fail_while_dead_letters_lag(world: World, subscription: Subscription) -> None:
+    """The standby drops no failing message from its backlog before it has the dead letter."""
+    topic = full(subscription.dead_letter_topic)
+    await world.admin.policies.set({"replication_rate_bytes": 1}, topic=topic)
+    victims = set()
+    for _ in range(2):  # the rate lets the first one pass
+        await world.publish(subscription.topic, 2)
+        await repeat_check(partial(check_backlog, world, subscription, world.standby))
+        victims.add(victim := max(subscription.owed))
+        await work(world, subscription, lambda one=victim: one not in subscription.owed, victim)
+    await world.publish(subscription.topic, 2)
+    await repeat_check(partial(check_backlog, world, subscription, world.standby))
+    later = {*subscription.owed}
+    await work(world, subscription, lambda: not subscription.owed)
+
+    async def backlog() -> set[int]:
+        found = await world.standby.admin.subscriptions.peek(*path(subscription), ALL)
+        return set(map(number_of, found))
+
+    async def has_acknowledgements() -> bool:
+        return not later & await backlog()
+
+    await require_eventually(has_acknowledgements, "the standby gets later acknowledgements")
+    lost = victims - await backlog()
+    lost -= set(map(number_of, await dead_letters_at(world.standby, subscription)))
+    require(not lost, LOST, f"the standby has dropped {listed(lost)} too early")
+    await world.admin.policies.set({"replication_rate_bytes": None}, topic=topic)
+
+
 @step(3, replicated_standby)
 async def fail_over(world: World, target: Site) -> None:
     """Fail over, and check that the target has all owed messages unless the call reports a gap."""
@@ -107,7 +156,6 @@ async def fail_over_with_clients(world: World, subscription: Subscription) -> No
     await _stop_applications(world)
     world.clients_follow = True
     await world.ensure_workers(subscription)
-    world.model.leave_dead_letters_behind()  # the worker may have lowered `max_deliveries`
     await world.publish(topic, 6)
     world.clients_follow = False
     producer, numbers = await world.producer(topic), world.new_messages(topic, 8)
@@ -160,10 +208,12 @@ async def _stop_applications(world: World) -> None:
     await world.leave(world.workers)
     await world.close_producers()
     await check_all(world)
-    world.model.leave_dead_letters_behind()
 
 
 async def _change_roles(world: World, active: Site) -> None:
+    for (site, topic), letters in [*world.model.dead_letters.items()]:
+        if site == world.active.name:
+            world.model.dead_letters.setdefault((active.name, topic), set()).update(letters)
     world.active = active
     world.model.forget_options()
     for topic in topics(world):

@@ -191,9 +191,9 @@ async def _put_back(world: World, site: Site, backup: Backup) -> None:
 
 async def _after_restore_beside_peer(world: World, site: Site, backup: Backup) -> None:
     model = world.model
-    model.leave_dead_letters_behind()
+    model.forget_possible_dead_letters()
     for key, letters in model.dead_letters.items():
-        if key[0] == site.name:  # dead letters are not replicated
+        if key[0] == site.name:  # the later ones come back only if the peer has them
             letters &= backup.model.dead_letters.get(key, set())
     await until_settings_agree(world)
     for topic in topics(world):

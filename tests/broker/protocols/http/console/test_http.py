@@ -218,6 +218,22 @@ async def test_the_pages_of_a_topic_in_memory_load_or_say_why_not(
         assert (await consumer.receive(WAIT_MS)).data == b"a"
 
 
+async def test_a_redrive_says_that_its_subscription_or_topic_is_gone(
+    world: World, root: Visitor
+) -> None:
+    topic, admin = await world.topic(), world.client.admin
+    letters = await world.fail(topic, "a")
+
+    async def redrive() -> str:
+        page = await root.get("dead-letters", topic=letters)
+        return (await root.confirm(await root.submit(page, "redrive", ""))).text
+
+    await admin.subscriptions.delete(topic, "billing")
+    assert f"1 remain: subscription 'billing' of {topic} no longer exists" in await redrive()
+    await admin.topics.delete(topic, force=True)
+    assert f"1 remain: topic {topic} no longer exists" in await redrive()
+
+
 async def test_a_long_reason_is_redriven(world: World, root: Visitor) -> None:
     topic = await world.topic()
     page = await root.get("dead-letters", topic=await world.fail(topic, "語\n" * 3_000, "other"))
