@@ -489,6 +489,20 @@ CATALOG = (
         symptom="was confirmed with the id of another message",
     ),
     Mutant(
+        "subscription_starts_at_the_end",
+        "a subscription that names no position skips the messages that wait for it",
+        (
+            Change(
+                "client/magnetar/client.py",
+                'InitialPosition.Earliest,\n        consumer_name: str = "",\n        receiver',
+                'InitialPosition.Latest,\n        consumer_name: str = "",\n        receiver',
+            ),
+        ),
+        sites=1,
+        steps=("use_defaults",),
+        symptom="a default subscription has only",
+    ),
+    Mutant(
         "redrive_reaches_everyone",
         "a redriven message is appended as an ordinary one",
         (
