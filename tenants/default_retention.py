@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from magnetar.errors import NotFound
+from magnetar.errors import MetadataError, NotFound
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import PoliciesRecord, PolicyRepository
@@ -40,3 +40,11 @@ class DefaultRetention:
                 await self._policies.put_topic(name, changed, version)
 
         await change_in_order(self._store, attempt, f"the policies of {name}")
+
+    async def turn_on_after(self, policy: str, topic: TopicName) -> None:
+        """Like `turn_on`, after a call that has taken effect and so must not fail.
+
+        If the metadata is unavailable, the next call tries again.
+        """
+        with suppress(MetadataError):
+            await self.turn_on(policy, topic)

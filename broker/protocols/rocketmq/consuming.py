@@ -97,7 +97,7 @@ class Consuming:
             topic = Resource.named(topic=group.topic)
             use = self._gateway.broker.connections.use(caller.principal, CONSUME, topic)
             received = await allowed.receive(options)
-            await self._gateway.broker.parts.default_retention.turn_on(
+            await self._gateway.broker.parts.default_retention.turn_on_after(
                 RETENTION_FOR_ROCKETMQ, TopicName.parse(group.topic)
             )
         use.count_out(len(received.messages), sum(len(one.payload) for one in received.messages))

@@ -48,7 +48,7 @@ class Producing:
                     raise NotSupported("half messages need this release on all servers; upgrade")
                 self._telemetry.add_topic(caller, topic, first.topic)
             results = await allowed.publish(PublishRequest(messages))
-            await self._broker.parts.default_retention.turn_on(RETENTION_FOR_ROCKETMQ, topic)
+            await self._broker.parts.default_retention.turn_on_after(RETENTION_FOR_ROCKETMQ, topic)
         use.count_in(len(messages), sum(len(one.body) for one in request.messages))
         response = pb.SendMessageResponse(status=OK)
         for one, result in zip(request.messages, results, strict=True):

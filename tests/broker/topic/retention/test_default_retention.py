@@ -10,6 +10,7 @@ import pytest
 from broker.node import BrokerNode
 from broker.protocols.kafka.messages import topics
 from magnetar import Client, InitialPosition
+from magnetar.errors import MetadataError
 from magnetar.topic import TopicName
 from metadata.tenants import PolicyRepository
 from tests.broker.protocols.kafka import raw as kafka
@@ -147,6 +148,19 @@ async def test_acknowledged_messages_stay_as_long_as_in_the_other_system(site, u
 
     assert await site.retention_ms() == str(hours * HOUR_MS)
     assert [await site.kept_after(hours + more) for more in (-0.1, 0.1)] == [1, 0]
+
+
+@pytest.mark.parametrize("use", [rocketmq_writes, rocketmq_reads])
+async def test_a_finished_call_succeeds_if_its_default_cannot_be_stored(site, use, monkeypatch):
+    async def fail(*_):
+        raise MetadataError("the store does not respond")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(PolicyRepository, "put_topic", fail)
+        await use(site)
+    await use(site)
+
+    assert await site.retention_ms() == str(72 * HOUR_MS)
 
 
 async def test_a_client_that_only_inspects_a_topic_changes_nothing(site):
