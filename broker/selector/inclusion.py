@@ -52,8 +52,10 @@ def _is_beyond(given: Compare, then: Compare) -> bool:
     if strict is None or loose is None or given.left != then.left:
         return False
     if signs <= {Comparison.ABOVE, Comparison.AT_LEAST}:
-        return strict > loose
-    return signs <= {Comparison.BELOW, Comparison.AT_MOST} and strict < loose
+        return strict >= loose if given.sign is Comparison.ABOVE else strict > loose
+    if signs <= {Comparison.BELOW, Comparison.AT_MOST}:
+        return strict <= loose if given.sign is Comparison.BELOW else strict < loose
+    return False
 
 
 def _number(expression: Expression) -> float | None:
