@@ -75,7 +75,7 @@ def check_growth(name: str, current: int, partitions: int) -> None:
     if current > partitions:
         raise InvalidArgument(
             f"partitions cannot be removed by growing: topic {name} already has {current}"
-            " partitions; use resize"
+            " partitions; use resize without --unordered"
         )
 
 

@@ -42,8 +42,6 @@ from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from tenants.properties import PropertyChanges, changed_properties
 
-"""The byte limit to use for reading exactly one entry. A read always returns at least one entry."""
-
 
 class LocalAdministration:
     """Implements `OwnerAdministration` for the topics of this broker.

@@ -14,7 +14,7 @@ statistics.
 - `offload_rules`: uploads, reads and deletions that fail at the object store
 - `subscription_rules`: why consumers get no messages
 - `lag_rules`: whether consumers are slow or stuck, and their rates
-- `loss_rules`: messages that deduplication drops, or that a filter skips by mistake
+- `loss_rules`: messages that a filter skips by mistake
 - `device_rules`: why MQTT clients are disconnected, fall behind or lose messages
 - `group_rules`: why Kafka's consumer groups are behind
 - `queue_rules`: why queues grow, and why messages reach no queue

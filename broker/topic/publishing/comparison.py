@@ -25,6 +25,7 @@ class Comparison:
 
     def __init__(self, sent: EntryView, highest: int, remembered_from: int) -> None:
         self._sent = sent
+        self._highest = highest
         ids = [*map(sent.sequence_id, range(sent.count))]
         self._ids = ids = ids[: bisect_right(ids, highest)]
         self._problems = dict.fromkeys(ids[bisect_left(ids, remembered_from) :], _NEVER_STORED)
@@ -69,7 +70,7 @@ class Comparison:
             return SequenceConflict(
                 f"cannot store sequence id {sequence_id} of producer"
                 f" {quoted(self._sent.header.producer_name)}: {problem}; send the message with a"
-                " higher sequence id, or under another producer name"
+                f" sequence id above {self._highest}, or under another producer name"
             )
         return None
 

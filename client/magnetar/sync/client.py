@@ -406,7 +406,7 @@ class Client(Closable):
         patience_millis: int = 30_000,
         on_progress: Callable[[RedriveReport], None] = ignore_progress,
     ) -> RedriveReport:
-        """Move dead letters back to their original topics, and return a `RedriveReport`.
+        """Move dead letters back to their subscriptions, and return a `RedriveReport`.
 
         See `magnetar.Client.redrive` for the arguments and exceptions. `on_progress` runs in the
         SDK's thread.

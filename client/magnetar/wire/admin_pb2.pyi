@@ -6146,7 +6146,7 @@ class CreateSubscriptionRequest(_message.Message):
     subscription: _builtins.str
     @_builtins.property
     def start(self) -> Global___Where:
-        """If absent, the subscription starts at the end of the topic."""
+        """If absent, the subscription starts at the earliest message."""
 
     def __init__(
         self,
