@@ -682,6 +682,8 @@ class Consumer:
         entry, through = await session.last_entry(), await session.acknowledged_through()
         last = id_fields(-1, -1)
         if entry is not None:
+            # A client that starts at the last message takes a later position for an empty topic.
+            through = min(through, entry.position)
             messages = messages_of(entry.body) if entry.body else entry.count
             if entry.removed and self._is_renumbered:
                 messages = entry.present.bit_count()

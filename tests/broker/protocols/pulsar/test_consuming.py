@@ -12,6 +12,7 @@ import pulsar
 import pytest
 from pulsar import ConsumerType, MessageId
 
+from magnetar import DeadLetterPolicy
 from tests.broker.protocols.pulsar.cluster import (
     BATCHED,
     EARLIEST,
@@ -326,3 +327,17 @@ def test_the_rest_of_a_batch_keeps_its_ids_and_can_be_acknowledged(client, sdk, 
     for before, again in zip(rest, received(consumer, 4), strict=True):
         assert str(again.message_id()) == str(before.message_id())
     until_no_backlog(sdk, topic)
+
+
+def test_a_reader_finds_the_last_message_before_one_that_was_redriven(client, sdk, topic):
+    with sdk.subscribe(topic, "s", dead_letter_policy=DeadLetterPolicy(1)) as failing:
+        client.create_producer(topic).send(b"last")
+        failing.negative_acknowledge(failing.receive(WAIT_MS))
+        until_no_backlog(sdk, topic)
+    assert sdk.redrive(f"{topic}-s-dead").moved == 1
+
+    assert not client.create_reader(topic, MessageId.latest).has_message_available()
+    reader = client.create_reader(topic, MessageId.latest, start_message_id_inclusive=True)
+    assert reader.has_message_available()
+    assert reader.read_next(WAIT_MS).data() == b"last"
+    assert not reader.has_message_available()
