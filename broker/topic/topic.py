@@ -62,10 +62,10 @@ from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.recipients import is_for, recipient_of
 from broker.topic.state.state_records import ForwardPlanned
-from broker.topic.state.subscription_name import SEPARATOR
+from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscribing import Subscribing
 from broker.topic.subscriptions import broadcast_groups
-from broker.topic.subscriptions.addressed import skip_addressed
+from broker.topic.subscriptions.addressed import skip_addressed, skipping_filter
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
@@ -365,13 +365,13 @@ class Topic:
     def storing(self, producer_name: str, batch: Buffer) -> MagnetarError | None:
         """Look at a broker's batch that is about to be appended. Return an error to refuse it."""
         if recipient := recipient_of(batch, parse_header(batch)):
-            return self._refusal_for(recipient)
+            return self._refusal_for(recipient, batch)
         self.notice_dead_letters(producer_name, batch)
         return None
 
-    def _refusal_for(self, recipient: str) -> MagnetarError | None:
-        found = [self.subscription_named(recipient), *self.members_of(recipient)]
-        if all(one is None or one.deleted for one in found):
+    def _refusal_for(self, recipient: str, batch: Buffer) -> MagnetarError | None:
+        named = [self.subscription_named(recipient), *self.members_of(recipient)]
+        if not (found := [one for one in named if one is not None and not one.deleted]):
             group, _, member = recipient.partition(SEPARATOR)
             return SubscriptionNotFound(
                 f"{f'member {member!r} of ' if member else ''}subscription {group!r} of"
@@ -382,6 +382,12 @@ class Topic:
                 f"a redrive to one subscription of {self._name} needs this release on all servers"
                 f" of cluster {peers[0]}; to publish to all subscriptions of a topic, name it with"
                 " --to"
+            )
+        if (wanted := skipping_filter([one.filter for one in found], batch)) is not None:
+            return NotSupported(
+                f"subscription {group_of(recipient)!r} of {self._name} now has the {wanted}, which"
+                " would discard some of them; redrive with that filter, widen the subscription's,"
+                " or name a topic with --to"
             )
         return None
 

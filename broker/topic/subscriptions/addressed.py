@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from contextlib import suppress
+
+from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
 from broker.topic.subscriptions.view import SubscriptionView
+from magnetar.entry import EntryView
+from magnetar.errors import InvalidFrame
+from magnetar.runtime.network import Buffer
 
 
 def skip_addressed(subscription: SubscriptionView, log: TopicLog) -> None:
@@ -11,3 +19,14 @@ def skip_addressed(subscription: SubscriptionView, log: TopicLog) -> None:
     others = log.recipients.for_others(subscription.name, subscription.cursor.floor)
     if ranges := [(first, end, -1) for first, end in others]:
         subscription.acknowledge_ordinals(ranges)
+
+
+def skipping_filter(stored: Sequence[SubscriptionFilter], batch: Buffer) -> MessageFilter | None:
+    """Return one of the recipients' filters, if all of them reject some message of the batch."""
+    with suppress(FilterSyntaxError, InvalidFrame):  # dispatch skips nothing for either
+        filters = [wanted for one in stored if (wanted := one.compiled()) is not None]
+        if len(filters) == len(stored):
+            view, either = EntryView(batch, verify=False), AnyFilter(filters)
+            if not all(either.wants(view, index) for index in range(view.count)):
+                return filters[0]
+    return None

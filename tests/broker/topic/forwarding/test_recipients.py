@@ -244,3 +244,19 @@ async def test_it_is_refused_while_a_server_would_give_it_to_everyone(client, mo
     assert (report.moved, report.refused) == (0, 1)
     assert "needs this release on all servers" in report.problem
     assert (await client.redrive(DEAD, to="t")).moved == 1
+
+
+@pytest.mark.parametrize("is_unloaded", [False, True])
+async def test_it_is_refused_if_the_subscriptions_filter_would_skip_it(client, is_unloaded):
+    await dead_letters(client, "a", "b")
+    await (await client.subscribe("t", "billing", filter="key = 'b'")).close()
+    if is_unloaded:
+        await client.admin.topics.unload("t")
+
+    report = await client.redrive(DEAD)
+
+    assert (report.moved, report.refused) == (0, 2)
+    assert "key = 'b'" in report.problem
+    assert (await client.redrive(DEAD, filter="key = 'b'")).moved == 1
+    assert await waiting(client, "t", "billing") == ["b"]
+    assert await waiting(client, DEAD, "redrive") == ["a"]
