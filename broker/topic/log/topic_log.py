@@ -31,7 +31,7 @@ from broker.topic.state.offset_state import OffsetState
 from broker.topic.state.priority_index import PriorityIndex
 from broker.topic.state.recipients import Recipients
 from broker.topic.state.replication_state import Copied
-from broker.topic.state.transaction_state import TransactionState
+from broker.topic.state.transaction_state import TransactionState, count_outside
 from ledger.log_entry import LogEntry
 from ledger.managed_log import ManagedLog
 from ledger.offload.waiting import StoreUnavailable
@@ -174,14 +174,17 @@ class TopicLog:
         """Return the number of messages with ordinals in `range(first, end)`, which omits gaps."""
         return self.managed.record.gaps.count(first, end)
 
-    def unaborted_between(self, first: int, end: int) -> int:
-        """Like `messages_between`, without the messages of aborted transactions."""
-        aborted, messages = self.transactions.aborted, self.messages_between(first, end)
-        if not aborted:
-            return messages
-        if messages == end - first:
-            return messages - aborted.count(first, end)
-        return sum(self.messages_between(*one) for one in aborted.outside(first, end))
+    def visible_between(self, first: int, end: int) -> int:
+        """Like `messages_between`, without aborted messages and those that have a recipient."""
+        hidden = self.transactions.aborted, self.recipients.addressed
+        return count_outside(hidden, self.gaps, first, end)
+
+    def first_visible(self, ordinal: int) -> int:
+        """Return the lowest ordinal from this one on that is not aborted and has no recipient."""
+        aborted, addressed = self.transactions.aborted, self.recipients.addressed
+        while (later := addressed.first_outside(aborted.first_outside(ordinal))) != ordinal:
+            ordinal = later
+        return ordinal
 
     @property
     def layout_marks(self) -> Marks:

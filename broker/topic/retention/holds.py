@@ -34,7 +34,7 @@ class HoldKind:
     is_sparse: bool = False
     """Whether it needs only the messages of `TopicFeature.owed`, which can be copied."""
     omits_aborted: bool = False
-    """Whether its backlog leaves out aborted messages, because clients may not move past them."""
+    """Whether its backlog leaves out aborted and redriven messages, which clients may not pass."""
 
 
 SUBSCRIPTION: Final = HoldKind("subscription", "subscription", "unconsumed", True, "delete them")
@@ -144,8 +144,8 @@ class Holds:
 
     def oldest_message(self, hold: Hold) -> int:
         """Return the ordinal of the first message that `backlog_messages` may count."""
-        start, aborted = self._stored_start(hold), self._topic.log.transactions.aborted
-        return aborted.first_outside(start) if aborted and hold.kind.omits_aborted else start
+        start = self._stored_start(hold)
+        return self._topic.log.first_visible(start) if hold.kind.omits_aborted else start
 
     def _stored_start(self, hold: Hold) -> int:
         """Return the `backlog_start`, or the first stored message if that one was deleted.
@@ -169,7 +169,7 @@ class Holds:
         if hold.messages is not None:
             return hold.messages
         log = topic.log
-        count = log.unaborted_between if hold.kind.omits_aborted else log.messages_between
+        count = log.visible_between if hold.kind.omits_aborted else log.messages_between
         return count(self._stored_start(hold), log.end_ordinal)
 
     def backlogs(self) -> list[KindBacklog]:

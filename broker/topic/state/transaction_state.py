@@ -25,9 +25,21 @@ from broker.topic.state.transaction_records import (
     TransactionEnded,
     TransactionJoined,
 )
+from metadata.gaps import Gaps
 
 NONE_OPEN: Final = 1 << 63
 RANGES_PER_RECORD: Final = 10_000
+
+
+def count_outside(sets: Iterable[Ranges], gaps: Gaps, first: int, end: int) -> int:
+    """Return how many messages of `range(first, end)` are in none of some disjoint sets."""
+    left = messages = gaps.count(first, end)
+    for one in filter(None, sets if messages else ()):
+        if messages == end - first:
+            left -= one.count(first, end)
+        else:
+            left -= sum(gaps.count(*part) for part in one.between(first, end))
+    return max(left, 0)
 
 
 class Ranges:

@@ -278,9 +278,9 @@ class LocalGroups:
             return min(max(wanted, start), end)
 
         if lag is None and offset is not None:
-            lag = log.unaborted_between(within(offset), end)
+            lag = log.visible_between(within(offset), end)
         if target is None:
-            first = within(log.transactions.aborted.first_outside(within(offset or 0)))
+            first = within(log.first_visible(within(offset or 0)))
             oldest_ms = 0
             with suppress(StoreUnavailable), short_wait():
                 oldest_ms = await partition.owed.runs.append_time_ms(first) if lag else 0
@@ -288,7 +288,7 @@ class LocalGroups:
         value = target.value or 0
         by_kind = {EARLIEST: start, OFFSET: value, SHIFT: (offset or 0) + value}
         new_offset = within(by_kind.get(target.to, end if new_offset is None else new_offset))
-        count = log.messages_between if query.is_share else log.unaborted_between
+        count = log.messages_between if query.is_share else log.visible_between
         lag = count(start, end) if lag is None else lag
         return OffsetPlace(end, offset, lag, 0, new_offset, count(new_offset, end))
 

@@ -17,11 +17,11 @@ from broker.features.groups.records import GroupPositioned
 from broker.service.administration.groups.values import PartitionLags
 from broker.service.monitoring.inventory import InventoryTopic
 from broker.service.monitoring.stored_states import StoredStates
-from broker.topic.state import offset_records, transaction_records
+from broker.topic.state import offset_records, recipients, transaction_records
 from broker.topic.state.offset_records import StartMoved
 from broker.topic.state.state_records import CHECKPOINT_READERS, Checkpoint
 from broker.topic.state.transaction_records import ParticipantRecord
-from broker.topic.state.transaction_state import TransactionState
+from broker.topic.state.transaction_state import TransactionState, count_outside
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from metadata.topics import TopicRecord
@@ -32,6 +32,7 @@ _RECORDS: Final = records.FORMAT._replace(
     readers={
         **records.FORMAT.readers,
         **offset_records.FORMAT.readers,
+        **recipients.FORMAT.readers,
         **transaction_records.FORMAT.readers,
         **CHECKPOINT_READERS,
     }
@@ -76,7 +77,7 @@ def _stored_lags(topic: TopicRecord, stored: Sequence[object]) -> dict[str, int]
     if (state := topic.unloaded) is None:
         return None
     start, end, offsets = 0, 0, dict[str, int]()
-    transactions = TransactionState()
+    transactions, redriven = TransactionState(), recipients.Recipients()
     for record in stored:
         if isinstance(record, StartMoved):
             start = max(start, record.ordinal)
@@ -84,21 +85,18 @@ def _stored_lags(topic: TopicRecord, stored: Sequence[object]) -> dict[str, int]
             end = max(end, record.next_ordinal)
         elif isinstance(record, ParticipantRecord):
             transactions.apply(record)
+        elif isinstance(record, recipients.MessagesAddressed):
+            redriven.apply(record)
         elif isinstance(record, GroupPositioned):
             offsets[record.group] = record.offset
     listed = unloaded_group_backlogs(state)
     # The backlog quota may have evicted messages, but no omitted lag exceeds a listed one.
     largest = min(listed.values(), default=end)
-    aborted = transactions.aborted
-
-    def lag_from(first: int) -> int:
-        if (messages := topic.gaps.count(first, end)) == end - first:
-            return messages - aborted.count(first, end)
-        return messages and sum(topic.gaps.count(*one) for one in aborted.outside(first, end))
-
+    hidden = transactions.aborted, redriven.addressed
     lags = {
         name: min(lag, largest)
         for name, offset in offsets.items()
-        if offset != NO_OFFSET and (lag := lag_from(max(offset, start)))
+        if offset != NO_OFFSET
+        and (lag := count_outside(hidden, topic.gaps, max(offset, start), end))
     } | listed
     return lags if _total(state) in (None, sum(lags.values())) else None
