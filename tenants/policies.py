@@ -579,7 +579,7 @@ class TopicPolicies:
         True,
         "Whether a batch that is sent again is recognised and stored only once. By default, a"
         " Pulsar producer's message is dropped only if it is a retry. Set `deduplication=true`"
-        " explicitly to drop every message that reuses a sequence id.",
+        " explicitly to drop each of its messages that reuses a sequence id, as Pulsar does.",
     )
     auto_create_subscriptions: bool = _setting(
         PolicyGroup.TOPICS,

@@ -14,6 +14,11 @@ from metadata.peers import PeerRepository, PeersRecord
 from metadata.store import Cancel, MetadataStore
 
 RETRY_S: Final = 1.0
+CALL_S: Final = 5.0
+"""The timeout of a call to a peer cluster.
+
+It is well below the timeout of the admin request that causes the call.
+"""
 
 _log = logging.getLogger(__name__)
 

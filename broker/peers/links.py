@@ -8,9 +8,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from random import Random
-from typing import Final
 
-from broker.peers.directory import PeerDirectory
+from broker.peers.directory import CALL_S, PeerDirectory
 from magnetar.admin.admin import Admin
 from magnetar.admin.any_broker import AnyBroker
 from magnetar.authentication import AuthenticationToken
@@ -21,12 +20,6 @@ from magnetar.runtime.clock import Clock
 from metadata.peers import Peer
 from serverlib.runtime.tls import TlsSettings
 from tenants.clusters import peer_of
-
-CALL_S: Final = 5.0
-"""The timeout of a call to a peer cluster.
-
-It is well below the timeout of the admin request that causes the call.
-"""
 
 
 class PeerLinks:

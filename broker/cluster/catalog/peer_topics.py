@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from broker.peers.links import CALL_S, PeerLinks
+from broker.peers.directory import CALL_S
 from broker.topic.replication.link import Dialer, TopicShape
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
@@ -24,6 +24,9 @@ from magnetar.runtime.clock import Clock
 from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
+
+if TYPE_CHECKING:  # the simulator runs the catalog, and must not load gRPC
+    from broker.peers.links import PeerLinks
 
 UNREACHABLE_S: Final = 30.0
 """For how long creations that can do without a peer's answer do not wait for it again."""

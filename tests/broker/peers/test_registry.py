@@ -106,7 +106,7 @@ async def test_statistics_point_to_a_registration_at_one_site_only():
 
         async def is_explained():
             links = (await east.admin.topics.stats("public/shop/t")).replication
-            return any("both clusters at both sites" in one.waiting for one in links)
+            return any("register east in cluster west" in one.waiting for one in links)
 
         await east.admin.clusters.create("west", west.url)
         await east.admin.namespaces.create("public/shop", BOTH)

@@ -10,7 +10,7 @@ import pytest
 from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import SYSTEM, NotServing, OpenConsumer
 from broker.service.administration.requests import Administration
-from broker.service.gateway.values import Overloaded
+from broker.service.gateway.values import OutgoingMessage, Overloaded, PublishRequest
 from broker.settings import AdministrationLimits, BrokerLimits, ForwarderLimits, GatewayLimits
 from magnetar.errors import NotOwner
 from magnetar.topic import TopicName
@@ -39,7 +39,9 @@ async def test_the_gateways_requests_and_producers():
 
         async def producer(tenant: str, number: int) -> None:
             topic = TopicName.parse(f"{tenant}/n/t{number}")
-            stack.enter_context(gateway.producers._slot(topic, ""))
+            stack.enter_context(
+                gateway.producers._slot(topic, PublishRequest([OutgoingMessage(b"")]))
+            )
 
         for enter in (request, producer) * 2:
             await check_shares(enter, Overloaded)

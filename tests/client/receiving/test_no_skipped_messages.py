@@ -320,7 +320,13 @@ async def test_messages_that_consume_cannot_print_have_not_failed(monkeypatch):
 async def test_a_puller_gets_what_is_published_before_its_first_pull(partitions, kind):
     async with site(partitions) as here:
         await here.send(5, prefix="before")
-        puller = await here.client.create_puller(TOPIC, "s", consumer_type=kind, consumer_name="a")
+        puller = await here.client.create_puller(
+            TOPIC,
+            "s",
+            consumer_type=kind,
+            consumer_name="a",
+            initial_position=InitialPosition.Latest,
+        )
         sent = await here.send(12)
         assert (await here.backlog(), (await here.stats()).consumers) == (12, ())
         assert sorted(one.data.decode() for one in await pull(puller, 12)) == sent

@@ -182,7 +182,7 @@ async def test_a_reader_waits_for_an_entry_that_a_slow_filter_has_not_finished(c
 async def test_a_new_subscription_starts_in_key_order_at_either_end(cluster):
     traffic = await backlog_of_resizes(cluster, 3, 1, 4, subscriptions=())
     subscribe = cluster.client.subscribe
-    latest = await subscribe(TOPIC, "latest")
+    latest = await subscribe(TOPIC, "latest", initial_position=InitialPosition.Latest)
     earliest = await subscribe(TOPIC, "earliest", initial_position=InitialPosition.Earliest)
 
     await traffic.send(10)

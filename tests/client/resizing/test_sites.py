@@ -24,7 +24,7 @@ async def replicated(*names: str, partitions: int, **policies):
         async with sites.clusters(*names, **policies) as made:
             for site in made:
                 site.resizable = Cluster(site.machine, [site.node], site.client)
-                await site.client.admin.topics.create(TOPIC, partitions)
+            await made[0].client.admin.topics.create(TOPIC, partitions)
             for site in made:
                 await site.client.admin.subscriptions.create(TOPIC, "s")
             yield made

@@ -115,14 +115,17 @@ async def test_a_topic_that_grew_under_the_last_release_owes_its_new_partitions(
     async with site(2) as here:
         await here.send(10, prefix="before")
         await asyncio.sleep(0.002)  # times are in milliseconds
-        await (await here.client.subscribe(TOPIC, "s")).close()
+        await (
+            await here.client.subscribe(TOPIC, "s", initial_position=InitialPosition.Latest)
+        ).close()
         with pytest.raises(ResourceInUse, match="would miss the new partitions"):
             await here.admin.topics.grow(TOPIC, 5)
         await here.nodes[0].broker.catalog.grow_topic(TopicName.parse(TOPIC), 5)
         sent = await here.send(30)
         older_brokers.undo()
 
-        assert await take(await here.client.subscribe(TOPIC, "s"), 30) == sent
+        consumer = await here.client.subscribe(TOPIC, "s", initial_position=InitialPosition.Latest)
+        assert await take(consumer, 30) == sent
         assert await here.backlog() == 0
 
 
@@ -160,6 +163,7 @@ async def test_a_pattern_takes_topics_created_while_it_was_stopped(partitions):
         await here.send(5, "sensor-old")
         await asyncio.sleep(0.002)  # times are in milliseconds
         options = {"pattern": "public/default/sensor-.*", "subscription_name": "s"}
+        options["initial_position"] = InitialPosition.Latest
         await (await here.client.subscribe(**options)).close()
         await here.admin.topics.create("sensor-new", partitions)
         sent = await here.send(10, "sensor-new")
@@ -303,7 +307,7 @@ async def test_a_second_filter_is_refused_in_every_partition():
         await here.admin.subscriptions.create(TOPIC, "s")
         orders = await here.send(40, tag="order")
         first = await here.client.create_puller(TOPIC, "s", tags="order")
-        second = await here.client.create_puller(TOPIC, "s", tags="refund")
+        second = await here.client.create_puller(TOPIC, "s", tags="refund", replace_filter=True)
         got = await first.pull(1, WAIT_MS)
 
         for _ in range(4):

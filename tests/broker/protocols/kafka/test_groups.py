@@ -219,7 +219,7 @@ async def test_commits_reach_partitions_at_other_brokers_also_after_a_crash(
 
 async def test_without_retention_a_group_keeps_what_a_subscription_has_consumed(raw, sdk, loaded):
     await sdk.admin.topics.create("plain")
-    await sdk.admin.policies.set({"max_ledger_entries": 1}, topic="plain")
+    await sdk.admin.policies.set({"max_ledger_entries": 1, "retention_minutes": 0}, topic="plain")
     await sdk.admin.subscriptions.create("plain", "s")
     for value in (b"a", b"b", b"c"):
         await raw.produce("plain", batch(value))

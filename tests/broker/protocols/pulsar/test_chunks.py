@@ -62,8 +62,8 @@ async def test_a_reader_that_reconnects_between_chunks_gets_the_whole_message(se
 async def test_a_message_whose_start_is_gone_is_marked_and_a_puller_gets_the_chunks(served):
     node, sdk = served
     await send_chunks(node, "a0")
-    consumer = await sdk.subscribe(TOPIC, "s")
-    puller = await sdk.create_puller(TOPIC, "p")
+    consumer = await sdk.subscribe(TOPIC, "s", initial_position=InitialPosition.Latest)
+    puller = await sdk.create_puller(TOPIC, "p", initial_position=InitialPosition.Latest)
     await send_chunks(node, "a1 a2")
 
     message = await consumer.receive(WAIT_MS)

@@ -11,6 +11,7 @@ from broker.features.queues.feature import Queues
 from broker.protocols.kafka.messages import records
 from broker.settings import ExchangeLimits
 from broker.topic.deadlines import rules_digest
+from magnetar import InitialPosition
 from metadata.topics import TopicRepository
 from metadata.unloaded_state import NEVER
 from tenants.policies import TopicPolicies
@@ -127,7 +128,7 @@ async def test_messages_leave_the_disks_when_their_time_ends(alone, kind):
         await alone.send("t")
     else:
         await alone.send("t")
-        await alone.admin.subscriptions.create("t", "s")
+        await alone.admin.subscriptions.create("t", "s", InitialPosition.Latest)
     await restart(alone)
     await settle(alone)
 

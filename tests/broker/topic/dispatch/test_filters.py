@@ -223,7 +223,7 @@ async def test_the_filter_is_remembered_and_replaced_when_nobody_is_there() -> N
         assert (remembered.tags, remembered.expression) == ("A", "x = 1")
 
         await successor.stop_expecting_consumers()
-        replaced = await Subscriber.open(successor, filter=wanted("B"))
+        replaced = await Subscriber.open(successor, filter=wanted("B"), replace_filter=True)
         await eventually(lambda: received(replaced) == [b"1"])
         assert (remembered.tags, remembered.expression) == ("B", "")
         replaced.session.close()
@@ -240,7 +240,7 @@ async def test_a_new_filter_holds_for_what_waits_to_be_delivered_again() -> None
         await eventually(lambda: len(subscriber.deliveries) == 1)
         subscriber.session.close()
 
-        again = await Subscriber.open(node, filter=wanted("B"))
+        again = await Subscriber.open(node, filter=wanted("B"), replace_filter=True)
         await eventually(lambda: len(again.deliveries) == 1)
         assert picked(again.deliveries[0]) == {1: b"b"}
         assert await backlog(node) == 1

@@ -60,6 +60,7 @@ async def held_by(kind, node, sdk, monkeypatch):
         async with connected(node.kafka_address) as raw:
             await raw.commit("it", "mqtt", 0)
     elif kind is MQTT_SESSION:
+        await admin.policies.set({"retention_for_mqtt": False}, topic=TOPIC)
         async with mqtt.connected(node.mqtt_address, "it", **mqtt.PERSISTENT) as device:
             await device.subscribe("a", qos=1)
             await device.disconnect()
@@ -81,7 +82,7 @@ async def held_by(kind, node, sdk, monkeypatch):
         return (kind.code, 3) in [(one.kind, one.backlog_messages) for one in listed]
 
     if kind is holds.SKIPPED:
-        await admin.subscriptions.create(TOPIC, "done")
+        await admin.subscriptions.create(TOPIC, "done", InitialPosition.Latest)
     await eventually(is_listed)
     if kind not in (holds.FIRST_SUBSCRIPTION, holds.SKIPPED):
         await admin.subscriptions.create(TOPIC, "done", InitialPosition.Earliest)

@@ -14,6 +14,7 @@ from yarl import URL
 
 from broker.protocols.http.console.page import url
 from broker.protocols.http.console.serving import ACTIONS, PAGES, STATIC
+from magnetar import InitialPosition
 from magnetar.identity import token_id
 from magnetar.tokens import Key
 from tests.broker.protocols.http.console.world import (
@@ -123,7 +124,9 @@ async def test_a_list_is_filtered_sorted_and_paged(world: World, root: Visitor) 
     topic = await world.topic()
     await world.publish(topic, "a")
     for number in range(25):
-        await world.client.admin.subscriptions.create(topic, f"reader{number:02}")
+        await world.client.admin.subscriptions.create(
+            topic, f"reader{number:02}", InitialPosition.Latest
+        )
 
     async def rows(**options: str) -> list[str]:
         query = {f"subscriptions-{name}": value for name, value in options.items()}
