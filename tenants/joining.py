@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from magnetar.cluster_names import cluster_names
-from magnetar.errors import NotFound, ResourceExists
+from magnetar.errors import InvalidArgument, NotFound, ResourceExists
 from magnetar.topic import DEFAULT_TENANT
 from metadata.deletion_marks import STAMPS
 from metadata.store import MetadataStore
@@ -52,8 +52,8 @@ async def refuse_unrelated(
         is_merged = local and peer in clusters_in(values.get(CLUSTERS))
         if is_merged and await _is_in_use(store, tenant, local):
             raise ResourceExists(
-                f"conflicting namespaces: cluster {own_name} already has topics or settings of its"
-                f" own in {name}; to join both, set the policy replication_clusters in {own_name}"
+                f"conflicting namespaces: cluster {own_name} already has messages or settings of"
+                f" its own in {name}; to join both, set the policy replication_clusters in {own_name}"
                 " too"
             )
 
@@ -64,10 +64,24 @@ async def _accepts_tenant(
     record, _ = await TenantRepository(store).get(tenant)
     if record.allowed_clusters or tenant != DEFAULT_TENANT:
         return peer in record.allowed_clusters
-    # Every cluster has this tenant, so it is unrelated only once somebody has administrators in it.
-    return (their_roles.value if their_roles else "null") == json.dumps(record.admin_roles or None)
+    # Every cluster has this tenant, so it is unrelated only if it is in use under other roles.
+    if (their_roles.value if their_roles else "null") == json.dumps(record.admin_roles or None):
+        return True
+    for namespace in await NamespaceRepository(store).list(tenant):
+        if await _is_in_use(store, tenant, namespace):
+            return False
+    return not record.admin_roles
 
 
 async def _is_in_use(store: MetadataStore, tenant: str, namespace: str) -> bool:
+    """Return whether a namespace has settings or messages. A waiting consumer is no use yet."""
     record, _ = await NamespaceRepository(store).get(tenant, namespace)
-    return has_own_settings(record) or bool(await TopicRepository(store).list(tenant, namespace))
+    if has_own_settings(record):
+        return True
+    topics = TopicRepository(store)
+    for name in await topics.list(tenant, namespace):
+        with suppress(NotFound, InvalidArgument):  # it was deleted, or has partitions
+            topic = await topics.peek(name)
+            if topic.ledgers or topic.next_ordinal or topic.has_schedule:
+                return True
+    return False

@@ -135,7 +135,7 @@ class Sharing:
         if refused:
             raise next(iter(refused.values()))
 
-    async def join(self, peer: str, topic: TopicName) -> None:
+    async def join(self, peer: str, topic: TopicName, peer_has_it: bool) -> None:
         """Make sure that a peer has the topic's tenant and namespace, and takes them for ours.
 
         Raises ResourceExists if it has unrelated ones, which must not get the topic's messages.
@@ -146,7 +146,8 @@ class Sharing:
                 await self.share(peer, topic.tenant, topic.namespace, topics=False)
             self._joined.add(key)
 
-        if (key := f"{peer} {topic.tenant}/{topic.namespace}") not in self._joined:
+        key = f"{peer} {topic.tenant}/{topic.namespace}"
+        if not peer_has_it or key not in self._joined:  # it may have been rebuilt since it joined
             await self._joining.join(key, share)
 
     def ignores_acls(self, peer: str, namespace: str) -> bool:

@@ -37,17 +37,21 @@ class SdkDialer:
 
     def __init__(self, links: PeerLinks) -> None:
         self._links = links
-        self.join: Callable[[str, TopicName], Awaitable[None]] | None = None
-        """Raises ResourceExists if the peer's tenant or namespace of a topic is unrelated."""
+        self.join: Callable[[str, TopicName, bool], Awaitable[None]] | None = None
+        """Raises ResourceExists if the peer's tenant or namespace of a topic is unrelated.
+
+        Its last argument says whether the peer has the topic.
+        """
 
     async def create_topic(self, peer: str, shape: TopicShape) -> None:
-        if self.join is not None:
-            await self.join(peer, TopicName.parse(shape.name))
         topics = self._links.admin(peer).topics
         active = shape.layout.partitions if shape.layout else shape.partitions
-        try:
+        found = None
+        with suppress(TopicNotFound):
             found = await topics.get(shape.name)
-        except TopicNotFound:
+        if self.join is not None:
+            await self.join(peer, TopicName.parse(shape.name), found is not None)
+        if found is None:
             try:
                 with suppress(ResourceExists):
                     await topics.create(shape.name, active, shape.properties)

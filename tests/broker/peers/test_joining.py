@@ -101,6 +101,18 @@ async def test_a_namespace_in_use_keeps_its_policies_and_messages_until_it_asks(
         assert await west.texts(topic) == ["west", "east"]
 
 
+async def test_a_consumer_that_starts_early_does_not_keep_a_namespace_apart():
+    jobs, topic = "public/jobs", "public/jobs/mail"
+    async with clusters("east", "west") as (east, west):
+        for site in (east, west):
+            await site.client.admin.namespaces.create(jobs)
+        consumer = await west.client.subscribe(topic, "s")
+        await east.client.admin.policies.set(BOTH, namespace=jobs)
+        await send(east, topic, "first")
+
+        assert (await consumer.receive(30_000)).data == b"first"
+
+
 async def test_a_new_partitioned_topic_is_at_the_peer_when_its_creation_returns():
     async with clusters("east", "west") as (east, west):
         await east.client.admin.topics.create(TOPIC, 4)

@@ -87,7 +87,7 @@ async def test_where_a_subscription_begins_counts_only_for_a_cluster_without_it(
         await b.client.subscribe(TOPIC, "s")
         await a.publish("old")
 
-        await subscribe(a)
+        await subscribe(a, initial_position=InitialPosition.Latest)
         await a.publish("new")
         await a.drained()
         await c.drained()

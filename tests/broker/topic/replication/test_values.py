@@ -139,7 +139,7 @@ async def test_both_sites_keep_the_values_when_a_policy_is_removed(tmp_path, com
         for site in (east, west):
             loaded = await site.topic()
             await eventually(lambda loaded=loaded: not loaded.compactor.has_policy)
-        await west.admin.subscriptions.create(TOPIC, "local")
+        await west.admin.subscriptions.create(TOPIC, "local", InitialPosition.Latest)
         await trim(west)
         if not compacts_first:
             await compact(east)
