@@ -53,8 +53,8 @@ async def refuse_unrelated(
         if is_merged and await _is_in_use(store, tenant, local):
             raise ResourceExists(
                 f"conflicting namespaces: cluster {own_name} already has messages or settings of"
-                f" its own in {name}; to join both, set the policy replication_clusters in {own_name}"
-                " too"
+                f" its own in {name}; to join both, set the policy replication_clusters in"
+                f" {own_name} too"
             )
 
 
