@@ -430,7 +430,9 @@ async def move_kafka_group(world: World, topic: Topic) -> None:
     batches = await here.batches()
     for offset in sorted(world.random.choices([0, *batches], k=2), reverse=True):
         await here.commit(offset)
-        await repeat_check(partial(_check_standby, there, _values_after(batches, offset)))
+        # A compacted topic may have appended a value again that the group has read (G11).
+        read = {value for end, values in batches.items() if end <= offset for value in values}
+        await repeat_check(partial(_check_standby, there, _values_after(batches, offset) - read))
     await here.delete()
     await _until_deleted(world, name, group)
 
