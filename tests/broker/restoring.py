@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.service.administration.unclaimed import UnclaimedAdministration
+from broker.service.administration.backups.unclaimed import UnclaimedAdministration
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix
 from metadata import paths

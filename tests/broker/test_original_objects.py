@@ -9,7 +9,7 @@ import pytest
 
 from broker.cluster.restored_objects import RestoredObjects
 from broker.protocols.http.metrics import _of_backups
-from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.cluster.view import ClusterView
 from broker.service.doctor.findings import Code
 from broker.service.doctor.server_rules import of_servers
 from ledger.offload.layout import ObjectDamaged

@@ -307,7 +307,7 @@ async def test_a_topic_that_cannot_be_loaded_is_reported_without_being_named(sit
 
 
 async def test_a_busy_topic_does_not_hide_a_stuck_one(site, monkeypatch):
-    monkeypatch.setattr("broker.service.administration.local_inspection.MAX_SUSPECTS", 1)
+    monkeypatch.setattr("broker.service.administration.cluster.local_inspection.MAX_SUSPECTS", 1)
     await site.cluster.kill("broker-2")
     await site.consumer()
     await site.publish(1)

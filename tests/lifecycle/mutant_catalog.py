@@ -34,12 +34,12 @@ CATALOG = (
         "each partition deletes, or refuses, by itself",
         (
             Change(
-                "broker/service/administration/routed_subscriptions.py",
+                "broker/service/administration/subscriptions/routed.py",
                 "    ) -> None:\n        if whole := await self._operations.topic(topic):\n",
                 "    ) -> None:\n        if whole := None:\n",
             ),
             Change(
-                "broker/service/administration/routed_subscriptions.py",
+                "broker/service/administration/subscriptions/routed.py",
                 "if not force and len(await self._routing.names(topic)) > 1:",
                 "if False:",
             ),
@@ -189,7 +189,7 @@ CATALOG = (
                 "return False",
             ),
             Change(
-                "broker/service/administration/failover.py",
+                "broker/service/administration/sites/failover.py",
                 "is_older = _is_compacted(topic) and not link.values_status",
                 "is_older = False",
             ),
@@ -451,7 +451,7 @@ CATALOG = (
         "the stored times of an unloaded topic count although the policy was off",
         (
             Change(
-                "broker/service/administration/expiry.py",
+                "broker/service/administration/topics/expiry.py",
                 "max(running_ms, await self._cached.period_start_ms(name, SUBSCRIPTION_EXPIRY)),",
                 "running_ms,",
             ),

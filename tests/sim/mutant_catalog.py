@@ -1253,7 +1253,11 @@ CATALOG: tuple[Mutant, ...] = (
     _mutant(
         "resize_released_early",
         "Z2: producers use the new layout before all partitions have their marks",
-        ("broker/service/administration/resizing.py", "replace(layout, changing=True)", "layout"),
+        (
+            "broker/service/administration/partitions/resizing.py",
+            "replace(layout, changing=True)",
+            "layout",
+        ),
         workload="resize",
     ),
     _mutant(

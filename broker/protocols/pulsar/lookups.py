@@ -11,7 +11,7 @@ from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
-from broker.service.administration.listing import split_namespace
+from broker.service.administration.topics.listing import split_namespace
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,

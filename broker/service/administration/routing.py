@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from broker.access.control import AccessControl
 from broker.api.requests import SYSTEM, NotServing
-from broker.service.administration.inspection import Inspection
+from broker.service.administration.cluster.inspection import Inspection
 from broker.service.administration.interface import (
     DeviceOperations,
     MessageOperations,
@@ -22,7 +22,7 @@ from broker.service.administration.limits import (
     OWNER_BACKOFF_MAX_S,
     OWNER_BACKOFF_S,
 )
-from broker.service.administration.operation_values import (
+from broker.service.administration.partitions.operation_values import (
     HalfMessageOperations,
     PartitionOperations,
 )

@@ -6283,7 +6283,7 @@ Global___SubscriptionSettings: _TypeAlias = SubscriptionSettings  # noqa: Y015
 
 @_typing.final
 class PrepareOperationRequest(_message.Message):
-    """The fields are those of `Proposal` in broker.service.administration.operation_values."""
+    """The fields are those of `Proposal` in broker.service.administration.partitions.operation_values."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7535,7 +7535,7 @@ Global___MessageTrace: _TypeAlias = MessageTrace  # noqa: Y015
 
 @_typing.final
 class TraceTarget(_message.Message):
-    """The fields are described in broker.service.administration.inspection."""
+    """The fields are described in broker.service.administration.cluster.inspection."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

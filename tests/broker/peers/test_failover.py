@@ -10,7 +10,7 @@ import pytest
 import typer
 
 from broker.api.requests import SYSTEM
-from broker.service.administration.failover import Failover
+from broker.service.administration.sites.failover import Failover
 from magnetar import Client, DeadLetterPolicy, InitialPosition
 from magnetar.cli.admin import clusters
 from magnetar.cli.formats import Format

@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 from typer.testing import CliRunner
 
-from broker.service.administration import failover_statistics
-from broker.service.administration.failover import Failover
+from broker.service.administration.sites import failover_statistics
+from broker.service.administration.sites.failover import Failover
 from magnetar.cli.admin import clusters, failover_steps
 from magnetar.errors import ConnectionFailed, OperationTimeout, ResourceInUse
 from tests.broker.peers.calls import PeerCalls

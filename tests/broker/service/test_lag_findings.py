@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from broker.service.administration.merging import sum_of_topics
+from broker.service.administration.topics.merging import sum_of_topics
 from broker.service.doctor.subscription_rules import with_dead_letter_policies
 from broker.service.doctor.topic_rules import of_topic
 from magnetar import ConsumerType

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.service.administration.merging import sum_of_topics
-from broker.service.administration.stats import unloaded_stats
+from broker.service.administration.topics.merging import sum_of_topics
+from broker.service.administration.topics.stats import unloaded_stats
 from broker.service.doctor.topic_rules import of_topic
 from magnetar.admin.inspection_values import Subject
 from magnetar.admin.topic_values import Blocked, HoldStats, SubscriptionStats, TopicStats

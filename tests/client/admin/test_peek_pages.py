@@ -7,7 +7,8 @@ import json
 import pytest
 from typer.testing import CliRunner
 
-from broker.service.administration import local_subscriptions, stored_messages
+from broker.service.administration.messages import stored_messages
+from broker.service.administration.subscriptions import local as local_subscriptions
 from magnetar import MessageId
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, NotSupported

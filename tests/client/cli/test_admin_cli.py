@@ -11,7 +11,7 @@ import pytest
 import yaml
 from typer.testing import CliRunner
 
-from broker.service.administration import stored_messages
+from broker.service.administration.messages import stored_messages
 from magnetar.cli.admin import arguments
 from magnetar.cli.app import app
 from magnetar.cli.parsing import places

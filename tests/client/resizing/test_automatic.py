@@ -14,7 +14,7 @@ from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.cluster.balance.resize_decision import Resize, Size
 from broker.features.groups.feature import GROUP
-from broker.service.administration.resizing import Resizing
+from broker.service.administration.partitions.resizing import Resizing
 from broker.settings import BalanceLimits
 from broker.topic import own_routing, resize_obstacles
 from magnetar import Client, ConsumerType, InitialPosition

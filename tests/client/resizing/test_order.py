@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from broker.service.administration.local_operations import LocalOperations
+from broker.service.administration.partitions.local_operations import LocalOperations
 from magnetar import ConsumerType, InitialPosition
 from magnetar.murmur3 import murmur3_32
 from tests.client.resizing.keyed import (

@@ -8,7 +8,7 @@ from random import Random
 
 import pytest
 
-from broker.service.administration.resizing import Resizing
+from broker.service.administration.partitions.resizing import Resizing
 from magnetar import Client
 from magnetar.errors import NotSupported
 from tests.broker.topic.replication import clusters as sites

@@ -24,7 +24,7 @@ MUTANTS = (
     mutant(
         name="delayed_messages_not_counted",
         defect="a subscription's statistics omit the delayed messages",
-        file="broker/service/administration/stats.py",
+        file="broker/service/administration/topics/stats.py",
         old="scheduled_messages=topic.scheduled_for(subscription),",
         new="scheduled_messages=0,",
     ),

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from broker.api.requests import SYSTEM, Access
-from broker.service.administration.local_operations import LocalOperations
-from broker.service.administration.partitioned_operations import PartitionedOperations
-from broker.service.administration.resizing import Resizing
+from broker.service.administration.partitions.local_operations import LocalOperations
+from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
+from broker.service.administration.partitions.resizing import Resizing
 from broker.service.administration.routing import OwnerUnreachable, Routing
-from broker.service.administration.subscribing import Subscribing
+from broker.service.administration.subscriptions.subscribing import Subscribing
 from broker.topic.replication.link import TopicShape
 from magnetar.errors import ConnectionFailed, TopicNotFound
 from magnetar.runtime.network import Address

@@ -9,8 +9,8 @@ from urllib.parse import quote, unquote, urlencode
 
 from broker.access.rules import Resource
 from broker.api.requests import Principal
-from broker.service.administration.listing import split_namespace
 from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.topics.listing import split_namespace
 from broker.service.broker import Broker
 from broker.service.gateway.gateway import Gateway
 from magnetar.abridge import quoted

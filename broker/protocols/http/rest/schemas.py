@@ -12,7 +12,7 @@ from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.schemas.definitions import identity_of, normalized
 from broker.schemas.files import SchemaFile
-from broker.service.administration.schemas import Named
+from broker.service.administration.schemas.operations import Named
 from magnetar.admin.schema_values import SchemaDiff, SubjectList
 from magnetar.errors import IncompatibleSchema, ResourceNotFound
 from magnetar.schema_info import SchemaInfo, SchemaVersion

@@ -10,7 +10,12 @@ from typing import Any, Final
 
 from broker.protocols.rpc.administration.group_inspection_calls import RemoteGroups
 from broker.protocols.rpc.administration.queue_list_calls import figures_in
-from broker.service.administration.inspection import OwnerTrace, Symptoms, TraceTarget, UsageReport
+from broker.service.administration.cluster.inspection import (
+    OwnerTrace,
+    Symptoms,
+    TraceTarget,
+    UsageReport,
+)
 from broker.service.administration.queues.local import FiguresReport
 from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.search.values import (

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from broker.api.requests import InitialPosition, Joining, SubscriptionKind
-from broker.service.administration.operation_values import (
+from broker.service.administration.partitions.operation_values import (
     PartitionSubscription,
     Prepared,
     Proposal,

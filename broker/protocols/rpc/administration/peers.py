@@ -18,7 +18,7 @@ from broker.protocols.rpc.administration.operation_calls import RemoteOperations
 from broker.protocols.rpc.credentials import Metadata, forwarding_metadata
 from broker.protocols.rpc.peer_channels import OpenChannel, plain_channel
 from broker.service.administration.limits import CONNECT_TIMEOUT_S
-from broker.service.administration.operation_values import PeerAdministration
+from broker.service.administration.partitions.operation_values import PeerAdministration
 from broker.service.administration.routing import OwnerUnreachable
 from magnetar.admin.transport import SERVICE, Transport
 from magnetar.concurrency.timeouts import cancellations, timeout_after

@@ -7,7 +7,7 @@ from broker.schemas.confluent.registration import register_for_sdk
 from broker.schemas.confluent.subjects import Subjects
 from broker.schemas.files import SchemaFile
 from broker.service.administration.requests import AdministrationApi
-from broker.service.administration.schemas import Named
+from broker.service.administration.schemas.operations import Named
 from magnetar.admin.codec import fill, page_of
 from magnetar.errors import ResourceNotFound
 from magnetar.schema_info import SchemaInfo

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.service.administration.listing import split_namespace
 from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.topics.listing import split_namespace
 from magnetar.admin.codec import fill, page_of, policy_message, policy_of
 from magnetar.admin.values import PolicyValue
 from magnetar.errors import InvalidArgument

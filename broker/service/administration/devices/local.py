@@ -21,9 +21,9 @@ from broker.features.mqtt.devices import (
 )
 from broker.features.mqtt.feature import MQTT_SESSION, Mqtt
 from broker.features.mqtt.state.session import MqttSession
-from broker.service.administration.listing import check_scope
-from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING, Columns
+from broker.service.administration.topics.listing import check_scope
+from broker.service.administration.topics.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.broker import Broker
 from broker.service.doctor.device_rules import is_suspect, is_troubled, of_device, of_history
 from broker.service.doctor.findings import duration, short_name

@@ -20,9 +20,9 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
-from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import Columns, reasons_of
 from broker.service.administration.routing import Owner, Routing
+from broker.service.administration.topics.listing import check_scope
 from broker.service.broker import Broker
 from broker.service.monitoring.usage import base_name
 from magnetar.admin.group_values import GroupList, GroupSummary

@@ -35,8 +35,8 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
-from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING
+from broker.service.administration.topics.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.broker import Broker
 from broker.service.doctor import group_rules
 from broker.service.monitoring.usage import base_name

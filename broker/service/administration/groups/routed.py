@@ -26,8 +26,8 @@ from broker.service.administration.groups.values import (
     ResetTarget,
 )
 from broker.service.administration.limits import MAX_CONCURRENT_PARTITIONS
-from broker.service.administration.listing import split_namespace
 from broker.service.administration.routing import Owner, Routing
+from broker.service.administration.topics.listing import split_namespace
 from broker.service.broker import Broker
 from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted

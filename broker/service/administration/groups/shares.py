@@ -11,8 +11,8 @@ from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.share_requests import ShareRequests
-from broker.service.administration.local_subscriptions import has_consumers
-from broker.service.administration.routed_subscriptions import RoutedSubscriptions
+from broker.service.administration.subscriptions.local import has_consumers
+from broker.service.administration.subscriptions.routed import RoutedSubscriptions
 from magnetar.errors import SubscriptionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 

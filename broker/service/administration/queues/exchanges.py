@@ -28,8 +28,8 @@ from broker.features.queues.routing.policies import Defaults, Policies, Policy
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import MQTT_SESSIONS, Binding, Exchange, Queue
-from broker.service.administration.catalog import AdministeredCatalog
-from broker.service.administration.listing import split_namespace
+from broker.service.administration.topics.catalog import AdministeredCatalog
+from broker.service.administration.topics.listing import split_namespace
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import (
     EXCHANGE_ARGUMENTS,

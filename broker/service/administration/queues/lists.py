@@ -19,13 +19,13 @@ from broker.features.queues.exchanges.unroutable import MAX_KEYS
 from broker.features.queues.routing.names import queue_name, queue_topic
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
-from broker.service.administration.listing import check_scope, split_namespace
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows, reasons_of
 from broker.service.administration.queues.exchanges import queue_info
 from broker.service.administration.queues.local import QueueFigures
 from broker.service.administration.queues.topologies import FoundTopologies, Topologies
 from broker.service.administration.queues.view import shared_prefix
 from broker.service.administration.routing import Owner, Routing, Silent
+from broker.service.administration.topics.listing import check_scope, split_namespace
 from broker.service.broker import Broker
 from broker.service.doctor import queue_rules
 from magnetar.admin.exchange_values import QueueSummary, UnroutableList, UnroutableMessages

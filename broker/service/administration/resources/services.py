@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource
-from broker.service.administration.tenant_limits import AdministeredLimits
+from broker.service.administration.tenants.limits import AdministeredLimits
 from broker.service.broker import Broker
 from metadata.store import MetadataStore
 from tenants.administration import TenantAdministration

@@ -14,6 +14,11 @@ from typing import Final
 from broker.api.half_messages import is_held
 from broker.schemas.decoding import PayloadDecoder
 from broker.service.administration.limits import PEEK_BYTES, SEARCH_STEP_S
+from broker.service.administration.messages.stored_messages import (
+    delayed_message_of,
+    message_of,
+    size_of,
+)
 from broker.service.administration.search.criteria import Criteria
 from broker.service.administration.search.pace import SLICE_S, SearchPace
 from broker.service.administration.search.values import (
@@ -21,7 +26,6 @@ from broker.service.administration.search.values import (
     SearchPosition,
     SearchQuery,
 )
-from broker.service.administration.stored_messages import delayed_message_of, message_of, size_of
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.schedule.runs.due import Due

@@ -11,13 +11,13 @@ from zlib import crc32
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
 from broker.access.rules import SEARCH, Resource
-from broker.service.administration.catalog import AdministeredCatalog
 from broker.service.administration.limits import (
     PAGE_ITEMS,
     PAGE_ITEMS_MAX,
     PEEK_BYTES,
     SEARCH_STEP_S,
 )
+from broker.service.administration.messages.stored_messages import size_of
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.search.criteria import Criteria
 from broker.service.administration.search.page_token import SearchState
@@ -26,7 +26,7 @@ from broker.service.administration.search.values import (
     SearchPosition,
     SearchQuery,
 )
-from broker.service.administration.stored_messages import size_of
+from broker.service.administration.topics.catalog import AdministeredCatalog
 from magnetar.admin.inspection_values import SearchPage
 from magnetar.admin.topic_values import StoredMessage
 from magnetar.errors import InvalidArgument, TopicNotFound

@@ -11,7 +11,7 @@ from typing import Final
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.mqtt.feature import MQTT_SESSION
-from broker.service.administration.inspection import OwnerTrace, TraceTarget
+from broker.service.administration.cluster.inspection import OwnerTrace, TraceTarget
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.search.values import SearchQuery

@@ -21,7 +21,7 @@ from broker.features.queues.routing.deaths import Reason, dead_letter
 from broker.features.queues.routing.message import Message, message_at
 from broker.features.queues.routing.names import mqtt_topic, queue_topic
 from broker.features.queues.routing.values import MQTT_SESSIONS, Queue
-from broker.service.administration.inspection import OwnerTrace, TraceTarget
+from broker.service.administration.cluster.inspection import OwnerTrace, TraceTarget
 from broker.service.broker import Broker
 from broker.topic.forwarding.copies import view_of
 from broker.topic.log.stored_entry import StoredEntry

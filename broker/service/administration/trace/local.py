@@ -6,10 +6,10 @@ from dataclasses import replace
 from typing import Final
 
 from broker.api.half_messages import is_held
-from broker.service.administration.inspection import OwnerTrace
+from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PEEK_ENTRIES, PEEK_READ_BYTES
-from broker.service.administration.places import position_of
-from broker.service.administration.stored_messages import (
+from broker.service.administration.messages.places import position_of
+from broker.service.administration.messages.stored_messages import (
     check_ledger_of,
     delayed_message_of,
     entry_of,

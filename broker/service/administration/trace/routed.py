@@ -7,12 +7,12 @@ from typing import Final
 
 from broker.api.single_ids import stored_place
 from broker.cluster.leaders import Leaders
-from broker.service.administration.catalog import AdministeredCatalog
-from broker.service.administration.inspection import OwnerTrace
+from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.search.values import SearchQuery
+from broker.service.administration.topics.catalog import AdministeredCatalog
 from broker.service.administration.trace.exchanges import ExchangeTrace
 from magnetar import dead_letter
 from magnetar.admin.inspection_values import MessageTrace, SubscriptionTrace

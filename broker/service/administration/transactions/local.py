@@ -21,8 +21,8 @@ from broker.features.transactions.feature import Transactions
 from broker.features.transactions.records import CoordinatorRecord
 from broker.features.transactions.store import TransactionStore, Unfinished
 from broker.service.administration.clients.privacy import may_see_clients
-from broker.service.administration.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows
+from broker.service.administration.topics.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.broker import Broker
 from broker.service.doctor import transaction_rules
 from broker.service.doctor.findings import LAGGING_S

@@ -11,9 +11,9 @@ from broker.api.half_messages import Decide, Decision
 from broker.api.requests import SYSTEM, NotPermitted
 from broker.api.transactions import Status, id_in
 from broker.features.transactions.api import PULSAR_NAMESPACE, TransactionHandle
-from broker.service.administration.listing import check_scope
 from broker.service.administration.paging import Rows
 from broker.service.administration.routing import Owner, Routing
+from broker.service.administration.topics.listing import check_scope
 from broker.service.administration.transactions.half_messages import RoutedHalfMessages
 from broker.service.administration.transactions.local import (
     COLUMNS,

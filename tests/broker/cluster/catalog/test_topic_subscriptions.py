@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
-from broker.service.administration.local_operations import LocalOperations
+from broker.service.administration.partitions.local_operations import LocalOperations
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import (
     ConnectionFailed,

@@ -8,7 +8,7 @@ import pytest
 
 from broker.api.requests import SYSTEM, Access, AccessMode, InitialPosition, MessagePosition
 from broker.cluster.ownership.ownership import ProbeResult, preferred
-from broker.service.administration.stats import topic_stats
+from broker.service.administration.topics.stats import topic_stats
 from broker.settings import BrokerLimits
 from broker.topic.retention.memory_keeper import MemoryKeeper
 from broker.topic.retention.space_report import LedgerUse, space_report

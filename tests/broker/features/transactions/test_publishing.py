@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from broker.api.requests import SYSTEM, InitialPosition, MessagePosition, SubscriptionKind
-from broker.service.administration.stored_messages import message_at, peek
+from broker.service.administration.messages.stored_messages import message_at, peek
 from broker.settings import BrokerLimits
 from broker.topic.retention.truncation import close_ledgers
 from magnetar.entry import Formats, parse_header, parse_prefix

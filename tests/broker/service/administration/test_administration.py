@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from broker.api.requests import SYSTEM
-from broker.service.administration import stored_messages
-from broker.service.administration.routed import RoutedAdministration
+from broker.service.administration.messages import stored_messages
+from broker.service.administration.topics.routed import RoutedAdministration
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (

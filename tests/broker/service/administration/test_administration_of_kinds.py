@@ -8,7 +8,7 @@ import logging
 import pytest
 
 from broker.api.requests import SubscriptionKind
-from broker.service.administration.routed import RoutedAdministration
+from broker.service.administration.topics.routed import RoutedAdministration
 from magnetar import Client
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (

@@ -8,9 +8,9 @@ from functools import partial
 import pytest
 
 from broker.protocols.kafka.messages import groups
-from broker.service.administration.expiry import ExpiryScanner
-from broker.service.administration.partitioned_operations import PartitionedOperations
-from broker.service.administration.routed import RoutedTopics
+from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
+from broker.service.administration.topics.expiry import ExpiryScanner
+from broker.service.administration.topics.routed import RoutedTopics
 from broker.service.monitoring.inventory import TopicInventory
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound

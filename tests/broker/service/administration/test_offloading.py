@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 from typer.testing import CliRunner
 
-from broker.service.administration.stats import unloaded_stats
+from broker.service.administration.topics.stats import unloaded_stats
 from magnetar import Client
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument, NotSupported

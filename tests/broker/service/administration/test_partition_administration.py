@@ -10,7 +10,7 @@ import pytest
 
 from broker.api.requests import LookupResult, NotServing, Principal
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
-from broker.service.administration.routed import RoutedAdministration
+from broker.service.administration.topics.routed import RoutedAdministration
 from broker.settings import BrokerLimits
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import InitialPosition

@@ -10,8 +10,8 @@ from datetime import timedelta
 import pytest
 from typer.testing import CliRunner
 
-from broker.service.administration import local_inspection
-from broker.service.administration.local import LocalTopics
+from broker.service.administration.cluster import local_inspection
+from broker.service.administration.topics.local import LocalTopics
 from broker.service.doctor import topic_rules
 from broker.topic.forwarding.forward_queue import producer_name
 from magnetar import Client

@@ -9,7 +9,7 @@ from pika.exceptions import NackError, UnroutableError
 
 from broker.features.queues.exchanges import unroutable
 from broker.features.queues.routing.message import Message, properties_of
-from broker.service.administration.local_inspection import LocalInspection
+from broker.service.administration.cluster.local_inspection import LocalInspection
 from broker.service.doctor import queue_rules
 from magnetar import errors
 from magnetar.admin.exchange_values import QueuePolicy, UnroutableMessages

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from broker.service.administration.unclaimed import MESSAGES
+from broker.service.administration.backups.unclaimed import MESSAGES
 from magnetar import Client
 from magnetar.admin.values import UnclaimedLedger
 

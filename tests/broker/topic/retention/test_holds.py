@@ -6,7 +6,7 @@ import pytest
 
 from broker.features.groups.feature import GROUP
 from broker.features.mqtt.feature import MQTT_SESSION
-from broker.service.administration.stats import unloaded_stats
+from broker.service.administration.topics.stats import unloaded_stats
 from broker.service.doctor.topic_rules import of_topic
 from broker.settings import MetricLimits
 from broker.topic.replication.topic_replication import TopicReplication

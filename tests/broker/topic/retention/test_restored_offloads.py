@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from broker.cluster.restored_objects import RestoredObjects
-from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.cluster.view import ClusterView
 from broker.service.doctor.findings import Code
 from broker.service.doctor.server_rules import of_servers
 from broker.topic.log.holes import hole_at

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from broker.service.administration.clearing import clearing_targets, skip_to
-from broker.service.administration.stored_messages import peek
+from broker.service.administration.messages.stored_messages import peek
+from broker.service.administration.subscriptions.clearing import clearing_targets, skip_to
 from broker.topic.subscriptions.progress_writer import ProgressWriter
 from magnetar import InitialPosition
 from magnetar.errors import NotSupported

@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 import pytest
 
-from broker.service.administration.stats import topic_stats
+from broker.service.administration.topics.stats import topic_stats
 from broker.settings import BrokerLimits
 from broker.topic.schedule import core
 from broker.topic.schedule.interface import ScheduleResult

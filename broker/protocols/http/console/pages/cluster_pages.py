@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 from broker.protocols.http.console.charts import MINUTES, charts_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
-from broker.service.administration.cluster_view import ClusterHistory
-from broker.service.administration.diagnosis import gaps_in
-from broker.service.administration.merging import sum_of_links
+from broker.service.administration.cluster.view import ClusterHistory
+from broker.service.administration.diagnosis.operations import gaps_in
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
+from broker.service.administration.topics.merging import sum_of_links
 from broker.service.doctor.findings import counted
 from broker.service.doctor.server_rules import Servers
 from broker.service.monitoring.history import BrokerSample

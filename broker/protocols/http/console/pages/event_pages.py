@@ -6,7 +6,7 @@ from typing import Final
 
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Page, Values
-from broker.service.administration.events import COLUMNS, NEWEST_FIRST
+from broker.service.administration.cluster.events import COLUMNS, NEWEST_FIRST
 from broker.service.administration.paging import Rows
 from magnetar.admin.event_values import ClusterEvent
 from magnetar.admin.pages import PageRequest

@@ -20,7 +20,7 @@ from broker.protocols.http.console.page import (
 from broker.schemas.differences import changed_fields
 from broker.schemas.files import SchemaFile, root_message
 from broker.service.administration.paging import Rows
-from broker.service.administration.schemas import SHOWN_COLUMNS, Named
+from broker.service.administration.schemas.operations import SHOWN_COLUMNS, Named
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.schema_values import SchemaSubject
 from magnetar.escapes import escaped_text

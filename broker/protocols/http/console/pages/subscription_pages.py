@@ -23,7 +23,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
-from broker.service.administration.backlogs import COLUMNS
+from broker.service.administration.subscriptions.backlogs import COLUMNS
 from broker.service.doctor.findings import Code, counted
 from magnetar.admin.backlog_values import SubscriptionBacklog
 from magnetar.admin.inspection_values import Finding

@@ -25,8 +25,8 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.connection_pages import producer_listing
-from broker.service.administration.listing import split_namespace
-from broker.service.administration.placement import ledgers_of
+from broker.service.administration.topics.listing import split_namespace
+from broker.service.administration.topics.placement import ledgers_of
 from broker.service.doctor.findings import counted, short_name
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.backlog_rows import backlog_rows

@@ -27,7 +27,7 @@ from broker.protocols.http.console.pages.connection_pages import (
 from broker.protocols.http.console.pages.tenant_choice import choose_tenant
 from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.clients.roles import COLUMNS
-from broker.service.administration.listing import split_namespace
+from broker.service.administration.topics.listing import split_namespace
 from magnetar.admin.access_values import ACTIONS as QUESTIONS
 from magnetar.admin.access_values import MQTT_ACTIONS, AccessExplanation, AccessQuestion
 from magnetar.admin.acl_values import AclFilter

@@ -10,7 +10,7 @@ from confluent_kafka import Consumer
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.protocols.rpc.administration.inspection_calls import RemoteInspection
-from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.cluster.view import ClusterView
 from broker.service.monitoring import topic_history
 from broker.service.monitoring.topic_history import (
     WHOLE_TOPIC,
@@ -48,7 +48,7 @@ async def move(world: World, topic: str, owner: str) -> None:
 @pytest.fixture
 def drawn(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     """The areas under the rates of the last page's chart, and its final backlog."""
-    monkeypatch.setattr("broker.service.administration.cluster_view.BRIEF_TIMEOUT_S", 60)
+    monkeypatch.setattr("broker.service.administration.cluster.view.BRIEF_TIMEOUT_S", 60)
     figures = {}
     original = ClusterView.topic_history
 

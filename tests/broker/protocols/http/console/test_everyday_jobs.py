@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from broker.service.administration.cluster_view import ClusterView
+from broker.service.administration.cluster.view import ClusterView
 from magnetar.errors import ConnectionLoss
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
 

@@ -12,9 +12,9 @@ from confluent_kafka import Consumer
 
 from broker.protocols.http.console.charts import charts_of
 from broker.protocols.http.console.pages.reason_groups import grouped
-from broker.service.administration import backlogs
-from broker.service.administration.cluster_view import ClusterView
-from broker.service.administration.routed_subscriptions import RoutedSubscriptions
+from broker.service.administration.cluster.view import ClusterView
+from broker.service.administration.subscriptions import backlogs
+from broker.service.administration.subscriptions.routed import RoutedSubscriptions
 from broker.service.monitoring.history import BrokerSample, sum_of_brokers
 from broker.service.monitoring.lags import groups_of
 from broker.topic.lag_meter import LagTotals
@@ -163,7 +163,7 @@ async def _has(figures, row) -> bool:
 
 
 async def test_the_chart_of_a_subscription_sums_all_brokers(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("broker.service.administration.cluster_view.BRIEF_TIMEOUT_S", 60)
+    monkeypatch.setattr("broker.service.administration.cluster.view.BRIEF_TIMEOUT_S", 60)
     original, areas = ClusterView.topic_history, []
 
     async def recorded(*arguments):

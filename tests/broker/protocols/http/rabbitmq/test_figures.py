@@ -5,8 +5,8 @@ from urllib.parse import quote
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from broker.service.administration.inspection import UsageReport
-from broker.service.administration.local_inspection import LocalInspection
+from broker.service.administration.cluster.inspection import UsageReport
+from broker.service.administration.cluster.local_inspection import LocalInspection
 from broker.service.administration.queues import view as queue_view
 from broker.service.health import BrokerHealth
 from magnetar.errors import AlreadyClosed, ConnectionFailed

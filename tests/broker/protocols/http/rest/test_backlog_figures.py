@@ -63,7 +63,9 @@ async def test_entries_are_examined_and_analyzed_across_ledgers(monkeypatch) -> 
         assert [(await examine("latest", at))[1] for at in (1, 3)] == [*"db"]
         assert (await examine("latest", 5))[0] == 404
         assert await analyze() == (6, 3, False)
-        monkeypatch.setattr("broker.service.administration.backlog_analysis.MAX_ENTRIES", 2)
+        monkeypatch.setattr(
+            "broker.service.administration.subscriptions.backlog_analysis.MAX_ENTRIES", 2
+        )
         assert await analyze() == (2, 1, True)
         following = {"ledgerId": ids[1].ledger_id, "entryId": ids[1].entry_id + 1}
         assert await analyze(following) == (4, 2, False)

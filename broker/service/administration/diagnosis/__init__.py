@@ -1,0 +1,8 @@
+"""The problems of the cluster, for `magnetar doctor`.
+
+- `operations`: collects the cluster's state, and applies the rules of `broker.service.doctor`
+- `suspended_expiry`: finds where expiry is suspended
+- `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
+- `outdated_configs`: finds Kafka configs that an older release stored without their policies
+- `store_check`: checks a broker's object store
+"""

@@ -1,0 +1,335 @@
+"""Failover, which makes one cluster the only one that accepts a namespace's producers.
+
+A planned failover checks that all replication links are up, puts all clusters on standby, waits
+until everything is replicated, compares the backlogs and the values of compacted topics, and
+activates the target. A forced failover only activates the target.
+
+The state is stored in two namespace policies, so any broker of any cluster can run the next step.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from broker.peers.sharing import Sharing
+from broker.service.administration.sites.access_comparison import AccessComparison
+from broker.service.administration.sites.backlog_comparison import missing_backlogs
+from broker.service.administration.sites.failover_statistics import FailoverStatistics
+from broker.service.administration.sites.origin_comparison import OriginComparison
+from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.broker import Broker
+from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
+from broker.topic.replication.replicator import connecting_to, values_gap
+from broker.topic.replication.value_replicator import COMPARING, UNSUPPORTED
+from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
+from magnetar.admin.transport import Transport
+from magnetar.cluster_names import cluster_names
+from magnetar.errors import InvalidArgument, MagnetarError
+from tenants.administration import TenantAdministration
+from tenants.shared_settings import POLICY
+from tenants.users import UserAdministration
+
+MAX_GAPS: Final = 100
+ACKNOWLEDGEMENT_WAITS_S: Final = (0.1, 0.4, 1.5)
+
+
+class Failover:
+    """Runs failovers step by step. `transport` returns the connection to a named peer cluster."""
+
+    def __init__(
+        self,
+        broker: Broker,
+        tenants: TenantAdministration,
+        users: UserAdministration,
+        topics: RoutedTopics,
+        sharing: Sharing,
+        transport: Callable[[str], Transport],
+    ) -> None:
+        self._clock = broker.clock
+        self._peers = broker.peers
+        self._tenants = tenants
+        self._sharing = sharing
+        self._transport = transport
+        self.statistics = FailoverStatistics(broker, topics, transport)
+        self._access = AccessComparison(broker.peers, users, sharing, transport)
+
+    async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
+        """Advance the failover, and return its status as soon as a step would need a long wait.
+
+        Raises InvalidArgument or ResourceNotFound.
+        """
+        sources, _, _ = await self._state(namespace, target)
+        await self._share(namespace, [target], target, topics=True)
+        gaps: list[str] = []
+        behind: list[str] = []
+        if force:
+            await self._set(namespace, target, pending=False)
+        elif waiting := await self._drain(namespace, sources, target):
+            return FailoverStatus(target, waiting)
+        else:  # compare first, because new messages at the target could hide a gap
+            behind, gaps, waiting = await self._compare(namespace, sources, target)
+            if waiting:
+                return FailoverStatus(target, waiting)
+            await self._activate(namespace, sources, target)
+        await self._share(namespace, [target], target)
+        topics = await self._statistics(target, namespace, target)
+        origins = tuple(_complete_until(one, topics) for one in sources)
+        reachable = [one for one in sources if not force or one == self._peers.own_name]
+        warnings = await self._access.warnings(namespace, reachable, target)
+        if force:
+            warnings += await OriginComparison(
+                namespace,
+                self._peers.own_name,
+                self._transport,
+                lambda cluster: self._statistics(cluster, namespace, target),
+            ).warnings(sources, target, topics)
+        return FailoverStatus(
+            target, "", origins, (*behind, *gaps)[:MAX_GAPS], len(behind), tuple(warnings)
+        )
+
+    async def _drain(self, namespace: str, sources: Sequence[str], target: str) -> str:
+        """Put the clusters on standby, so that they refuse producers and replication can catch up.
+
+        Return a description of the remaining replication work, or "" once the source clusters have
+        replicated everything.
+        """
+        await self._share(namespace, sources, target, topics=True)
+        _, active, _ = await self._state(namespace, target)
+        if active != target:
+            for source in sources:
+                topics = await self._statistics(source, namespace, target)
+                if waiting := _first_obstacle(source, topics, _broken_link):
+                    return waiting  # do not stop producers for a failover that cannot finish
+            await self._set(namespace, target, pending=True)
+            await self._share(namespace, sources, target)
+        return await self._left_to_send(namespace, sources, target)
+
+    async def _activate(self, namespace: str, sources: Sequence[str], target: str) -> None:
+        _, active, pending = await self._state(namespace, target)
+        if active != target:
+            raise InvalidArgument(
+                "cannot finish the failover: another request changed the active cluster of"
+                f" namespace {namespace} to {active or 'all clusters'}"
+            )
+        if pending:
+            await self._set(namespace, target, pending=False)
+            await self._share(namespace, sources, target)
+
+    async def _compare(
+        self, namespace: str, sources: Sequence[str], target: str
+    ) -> tuple[list[str], list[str], str]:
+        """Compare the source clusters with the target cluster, and return two lists of problems.
+
+        The first list describes subscriptions with an incomplete backlog at the target. The second
+        list describes any other messages that are missing at the target. The third result names
+        a comparison of compacted values that must end first, or is "".
+        """
+
+        async def at_sources() -> dict[str, list[TopicStats]]:
+            return {one: await self._statistics(one, namespace, target) for one in sources}
+
+        before = await self._statistics(target, namespace, target)
+        found = await at_sources()
+        behind = missing_backlogs(found, target, before, before)
+        if behind:  # the target's clients may just be ahead of the sources, so check again
+            before = await self._statistics(target, namespace, target)
+            await self._acknowledgements_left(namespace, target, target, before)
+            for source in sources[:-1]:  # a ring forwards acknowledgements
+                topics = await self._statistics(source, namespace, target)
+                await self._acknowledgements_left(namespace, source, target, topics)
+            found = await at_sources()
+            after = await self._statistics(target, namespace, target)
+            behind = missing_backlogs(found, target, before, after)
+        gaps = [
+            f"{topic.topic} in {source}: {gap}"
+            for source, topics in found.items()
+            for topic in topics
+            for gap in _gaps(topic)
+        ]
+        gaps += (
+            f"{topic.topic} in {target}: compacted values that {link.cluster} lacks or has deleted:"
+            f" {link.missing_values:,}"
+            for topic in before
+            for link in topic.replication
+            if link.missing_values
+        )
+        # The target's own comparison finds the keys whose deletion it has missed.
+        waits = (_first_obstacle(*one, _comparing) for one in {**found, target: before}.items())
+        return behind, gaps, next(filter(None, waits), "")
+
+    async def _state(self, namespace: str, target: str) -> tuple[tuple[str, ...], str, bool]:
+        """Return the source clusters, the active cluster, and whether a failover is pending.
+
+        The sources are the namespace's replication clusters other than `target`.
+        """
+        policies = (await self._tenants.get_namespace(*_parts(namespace))).policies
+        clusters = cluster_names(policies.get("replication_clusters", ""))
+        if target not in clusters:
+            raise InvalidArgument(
+                f"cannot fail over: namespace {namespace} is not replicated to {target}; its"
+                f" replication_clusters are {', '.join(clusters) or 'not set'}; list all its"
+                " clusters with `magnetar admin policies set replication_clusters=NAME,NAME"
+                f" --namespace {namespace}`"
+            )
+        # Clusters replicate in a ring. List the sources in that order, starting after the target.
+        at = clusters.index(target)
+        return (
+            clusters[at + 1 :] + clusters[:at],
+            str(policies.get("active_cluster", "")),
+            bool(policies.get("failover_pending")),
+        )
+
+    async def _set(self, namespace: str, target: str, *, pending: bool) -> None:
+        """Set the policies `active_cluster` and `failover_pending` with the same timestamp.
+
+        When clusters merge their policies, the newest value of each policy wins. The shared
+        timestamp keeps a merge from mixing the values of two failovers.
+        """
+        await self._sharing.settings.merge(
+            self._peers.own_name,
+            namespace,
+            changes={
+                f"{POLICY}active_cluster": target,
+                f"{POLICY}failover_pending": pending or None,
+            },
+        )
+
+    async def _share(
+        self, namespace: str, clusters: Sequence[str], target: str, *, topics: bool = False
+    ) -> None:
+        for cluster in clusters:
+            try:
+                if cluster != self._peers.own_name:
+                    await self._sharing.share(cluster, *_parts(namespace), topics=topics)
+            except MagnetarError as error:
+                advice = (
+                    "" if cluster == target else (f"; if {cluster} is lost, fail over with --force")
+                )
+                raise InvalidArgument(
+                    f"the failover needs cluster {cluster}: {error}{advice}"
+                ) from error
+
+    async def _left_to_send(self, namespace: str, sources: Sequence[str], target: str) -> str:
+        for source in sources:
+            topics = await self._statistics(source, namespace, target)
+            if waiting := (
+                _first_obstacle(source, topics, _not_drained)
+                or await self._acknowledgements_left(namespace, source, target, topics)
+            ):
+                return waiting
+        return ""
+
+    async def _acknowledgements_left(
+        self, namespace: str, cluster: str, target: str, topics: Sequence[TopicStats]
+    ) -> str:
+        """Wait briefly for a cluster to replicate the acknowledgements that `topics` shows as
+        pending.
+
+        Return a description of one subscription that is still behind, or "" if none is. Newer
+        acknowledgements are not waited for, because consumers keep acknowledging and the wait might
+        never end.
+        """
+        owed = {
+            key: lag.confirmed_acknowledgements + lag.pending_acknowledgements
+            for key, lag in _lagging(topics).items()
+        }
+        for wait_s in ACKNOWLEDGEMENT_WAITS_S:
+            if not owed:
+                break
+            await self._clock.sleep(wait_s)
+            lags = _lagging(await self._statistics(cluster, namespace, target))
+            owed = {
+                key: count
+                for key, count in owed.items()
+                if key in lags and lags[key].confirmed_acknowledgements < count
+            }
+        if not owed:
+            return ""
+        topic, peer, name = min(owed)
+        return f"{topic} in {cluster} has acknowledgements of {name!r} left for {peer}"
+
+    async def _statistics(self, cluster: str, namespace: str, target: str) -> list[TopicStats]:
+        return await self.statistics.fetch(cluster, namespace, target)
+
+
+def _parts(namespace: str) -> tuple[str, str]:
+    tenant, _, name = namespace.partition("/")
+    return tenant, name
+
+
+def _first_obstacle(
+    source: str, topics: Sequence[TopicStats], obstacle: Callable[[TopicStats], str]
+) -> str:
+    for topic in topics:
+        if found := obstacle(topic):
+            return f"{topic.topic} in {source} {found}"
+    return ""
+
+
+def _lagging(topics: Sequence[TopicStats]) -> dict[tuple[str, str, str], SubscriptionLag]:
+    """Return the pending acknowledgements, keyed by (topic, peer, subscription)."""
+    return {
+        (topic.topic, link.cluster, lag.name): lag
+        for topic in topics
+        for link in topic.replication
+        for lag in link.subscriptions
+        if lag.pending_acknowledgements
+    }
+
+
+def _broken_link(topic: TopicStats) -> str:
+    for link in topic.replication:
+        if link.waiting == connecting_to(link.cluster):
+            return f"is {link.waiting}"
+        if not link.connected:
+            return f"is not connected to {link.cluster}: {link.waiting}"
+    return "" if topic.replication else "is not replicated yet"
+
+
+def _not_drained(topic: TopicStats) -> str:
+    if not topic.standby:
+        return "still takes producers"
+    for link in topic.replication:
+        if link.backlog_messages:
+            return (
+                f"has {link.backlog_messages:,} messages left for {link.cluster}"
+                f"{link.waiting and ': '}{link.waiting}"
+            )
+    return _broken_link(topic)
+
+
+def _comparing(topic: TopicStats) -> str:
+    for link in topic.replication:
+        if link.connected and link.values_status == COMPARING:
+            return f"is comparing its compacted values with {link.cluster}"
+        if link.waiting.startswith(WAITS_FOR_RESIZE):  # for the comparisons of other partitions
+            return f"is not done with {link.cluster}: {link.waiting}"
+    return ""
+
+
+def _gaps(topic: TopicStats) -> Iterator[str]:
+    """Describe why a peer cluster may lack messages even if the replication backlog is empty.
+
+    For example, messages may have been deleted before they were replicated.
+    """
+    for link in topic.replication:
+        if link.dropped_messages:
+            yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"
+        is_older = _is_compacted(topic) and not link.values_status
+        values = values_gap(replace(link, values_status=UNSUPPORTED) if is_older else link)
+        yield from filter(None, dict.fromkeys((link.waiting, values)))
+
+
+def _is_compacted(topic: TopicStats) -> bool:
+    stats = topic.compaction
+    return stats is not None and bool(stats.messages or stats.uncompacted_bytes)
+
+
+def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:
+    times_ms = (
+        next((one.complete_until_ms for one in topic.origins if one.cluster == source), 0)
+        for topic in topics
+    )
+    return OriginStats(source, min(times_ms, default=0))

@@ -1,0 +1,47 @@
+"""Records the start time of each pattern subscription in the metadata store.
+
+A pattern subscription consumes all topics whose names match a pattern.
+"""
+
+from __future__ import annotations
+
+from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
+from broker.service.administration.topics.listing import split_namespace
+from magnetar.errors import NotFound, NotSupported, ResourceNotFound
+from magnetar.runtime.clock import Clock
+from metadata import paths
+from metadata.store import MetadataStore
+from metadata.subscriptions import PatternSubscriptions
+from metadata.tenants import NamespaceRepository
+
+
+class Patterns:
+    """Stores the start times of pattern subscriptions, which consume topics by name pattern."""
+
+    def __init__(
+        self, store: MetadataStore, subscriptions: TopicSubscriptions, clock: Clock
+    ) -> None:
+        self._namespaces = NamespaceRepository(store)
+        self._records = PatternSubscriptions(store)
+        self._subscriptions = subscriptions
+        self._clock = clock
+
+    async def subscribe(self, namespace: str, *names: str) -> int:
+        """Store a pattern subscription if it is new, and return its start time in ms.
+
+        Raises ResourceNotFound or NotSupported.
+        """
+        if not self._subscriptions.supported:
+            raise NotSupported(
+                "cannot store pattern subscriptions: a broker of release 0.2 is running, or"
+                " stopped only minutes ago"
+            )
+        tenant, local = split_namespace(namespace)
+        try:
+            await self._namespaces.get(tenant, local)
+        except NotFound:
+            raise ResourceNotFound(f"namespace {namespace} does not exist") from None
+        return await self._records.begin(tenant, local, paths.key_of(*names), self._clock.wall_ms())
+
+    async def unsubscribe(self, namespace: str, *names: str) -> None:
+        await self._records.end(*split_namespace(namespace), paths.key_of(*names))

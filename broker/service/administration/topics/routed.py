@@ -1,0 +1,363 @@
+"""The topic operations that any broker accepts and routes to the topic's owner."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.partitions.operation_values import Proposal
+from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
+from broker.service.administration.partitions.resizing import Resizing
+from broker.service.administration.routing import Routing, Work
+from broker.service.administration.schedule.routed import RoutedSchedule
+from broker.service.administration.subscriptions.routed import RoutedSubscriptions
+from broker.service.administration.subscriptions.subscribing import Subscribing
+from broker.service.administration.topics.catalog import AdministeredCatalog
+from broker.service.administration.topics.listing import joined, topic_filter
+from broker.service.administration.topics.merging import sum_of_topics
+from broker.topic.schedule.remaining import delayed_messages_error
+from magnetar.admin.optional_names import LEFT_OUT
+from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
+from magnetar.admin.topics import MAX_UINT64
+from magnetar.errors import InvalidArgument, ResourceInUse
+from magnetar.message_id import MessageId
+from magnetar.topic import TopicName
+from metadata.operations import OperationKind
+from tenants.properties import PropertyChanges
+
+
+class RoutedAdministration:
+    """The admin operations on topics, subscriptions, messages and delayed messages.
+
+    Any broker can run them, because each call is routed to the topic's owner.
+    """
+
+    def __init__(
+        self,
+        catalog: AdministeredCatalog,
+        routing: Routing,
+        operations: PartitionedOperations,
+        subscribing: Subscribing,
+        resizing: Resizing,
+        groups: GroupListing,
+    ) -> None:
+        self.topics = RoutedTopics(catalog, routing, operations, subscribing, resizing, groups)
+        self.subscriptions = RoutedSubscriptions(routing, operations, subscribing)
+        self.messages = RoutedMessages(routing)
+        self.schedule = RoutedSchedule(routing, catalog)
+
+
+class RoutedTopics:
+    """Operations on whole topics."""
+
+    def __init__(
+        self,
+        catalog: AdministeredCatalog,
+        routing: Routing,
+        operations: PartitionedOperations,
+        subscribing: Subscribing,
+        resizing: Resizing,
+        groups: GroupListing,
+    ) -> None:
+        self._catalog = catalog
+        self._groups = groups
+        self.resizing = resizing
+        self._operations = operations
+        self._subscribing = subscribing
+        self._routing = routing
+
+    async def create(
+        self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
+    ) -> TopicInfo:
+        """Create a topic. Raises ResourceExists, or ResourceNotFound for a missing namespace."""
+        return await self._catalog.create(topic, partitions, properties)
+
+    async def grow(self, topic: str, partitions: int) -> TopicInfo:
+        """Increase the number of partitions.
+
+        Raises InvalidArgument if the topic has more partitions already, or is not partitioned.
+        """
+        name = TopicName.parse(topic)
+        if name.persistent and await self._catalog.is_resized(name):
+            await self.resizing.resize(topic, partitions, only_grow=True)
+            return await self.get(topic)
+        if 0 < await self._catalog.partitions_of(name) < partitions:
+            if (whole := await self._operations.topic(topic)) is not None:
+                await self._subscribing.before_growth(whole)
+            else:
+                _refuse_growth_during_upgrade(await self._stats_of_owners(topic))
+        return await self._catalog.grow(topic, partitions)
+
+    async def resize(self, topic: str, partitions: int) -> TopicInfo:
+        """Add or remove partitions, and keep each key in order; see `Resizing.resize`."""
+        await self.resizing.resize(topic, partitions)
+        return await self.get(topic)
+
+    async def list(
+        self,
+        namespace: str,
+        pattern: str = "",
+        *,
+        page_size: int = 0,
+        page: str = "",
+        include_internal: bool = False,
+    ) -> TopicPage:
+        """List the topics of a namespace, sorted by name. Non-persistent topics are included.
+
+        `pattern` is a glob for the last part of the name. Raises ResourceNotFound.
+        """
+        stored = await self._catalog.list(
+            namespace,
+            pattern,
+            page_size=page_size,
+            page=page,
+            include_internal=include_internal,
+            is_visible=await topic_filter(self._routing.access, namespace),
+        )
+        in_memory, silent = await self._routing.at_every_broker(
+            lambda broker, _: broker.topics.list(
+                namespace,
+                pattern,
+                page_size=page_size,
+                page=page,
+                include_internal=include_internal,
+            )
+        )
+        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent.brokers)
+
+    async def get(self, topic: str) -> TopicInfo:
+        """Return the topic's metadata without loading the topic."""
+        return await self._catalog.get(topic)
+
+    async def stats(self, topic: str) -> TopicStats:
+        """Return the statistics of all partitions, with the members of consumer groups."""
+        return (await self._groups.with_members([await self._stats_of_owners(topic)]))[0]
+
+    async def _stats_of_owners(self, topic: str) -> TopicStats:
+        found = await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.topics.stats(name), lambda name: TopicStats(name)
+        )
+        base = TopicName.parse(topic).full
+        return found[0] if found[0].topic == base else sum_of_topics(base, found)
+
+    async def terminate(self, topic: str) -> tuple[MessageId, ...]:
+        """Make the topic reject new messages permanently.
+
+        Return the id of the last message in each non-empty partition.
+        """
+        if (whole := await self._operations.topic(topic)) is not None:
+            await self._operations.run(whole, Proposal(kind=OperationKind.TERMINATE))
+            return await RoutedMessages(self._routing).last_ids(topic)
+        if len(await self._routing.names(topic)) > 1:
+            stats = await self._stats_of_owners(topic)
+            if stats.scheduled_messages:
+                raise delayed_messages_error(
+                    stats.topic, stats.scheduled_messages, "terminate it after that"
+                )
+        found = await self._routing.at_all_partitions(
+            topic, lambda owner, name: owner.topics.terminate(name)
+        )
+        return tuple(message_id for ids in found for message_id in ids)
+
+    async def truncate(self, topic: str) -> int:
+        """Delete all current messages, and return their number."""
+        if (whole := await self._operations.topic(topic)) is not None:
+            return await self._operations.run(whole, Proposal(kind=OperationKind.TRUNCATE))
+        return sum(
+            await self._routing.at_used_partitions(
+                topic, lambda owner, name: owner.topics.truncate(name), lambda _: 0
+            )
+        )
+
+    async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
+        """Forget idle producer names, and return their highest number in any partition."""
+
+        def forget(min_idle_ms: int) -> Work[int]:
+            return lambda owner, name: owner.topics.forget_producers(
+                name, min_idle_ms, prefix=prefix or LEFT_OUT
+            )
+
+        if len(await self._routing.names(topic)) > 1:
+            # No name is that old. An owner of an older release refuses before anything has changed.
+            await self._routing.at_partitions(topic, forget(MAX_UINT64), lambda: 0)
+        return max(await self._routing.at_used_partitions(topic, forget(idle_ms), lambda _: 0))
+
+    async def compact(self, topic: str) -> None:
+        """Start to compact the messages that the topic has now."""
+        await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.topics.compact(name), lambda _: None
+        )
+
+    async def offload(
+        self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
+    ) -> None:
+        """Start to offload all partitions, or that of the message `before`."""
+        if before is None:
+            await self._routing.at_used_partitions(
+                topic,
+                lambda owner, name: owner.topics.offload(name, keep_bytes=keep_bytes),
+                lambda _: None,
+            )
+            return
+        if keep_bytes:
+            raise InvalidArgument("an offload takes a message id or a size to keep, not both")
+        await self._routing.at_owner(
+            await _partition_of(self._routing, topic, before),
+            lambda owner, name: owner.topics.offload(name, before=before),
+        )
+
+    async def set_properties(self, topic: str, changes: PropertyChanges) -> None:
+        """Set the named properties, and remove those whose value is None."""
+        if not await self._catalog.set_properties_if_partitioned(topic, changes):
+            await self._routing.at_owner(
+                TopicName.parse(topic),
+                lambda owner, name: owner.topics.set_properties(name, changes),
+            )
+
+    async def unload(self, topic: str) -> None:
+        """Close the topic at its owner; its next use loads it again.
+
+        Raises NotSupported for a non-persistent topic, which would lose its messages.
+        """
+        await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.topics.unload(name), lambda _: None
+        )
+
+    async def delete(
+        self, topic: str, force: bool = False, *, allow_internal: bool = False
+    ) -> None:
+        """Delete the topic with its messages and policies.
+
+        Raises ResourceInUse if the topic has subscriptions, producers or readers, unless `force` is
+        true. Raises InvalidTopicName for an internal topic, unless `allow_internal` is true.
+        """
+        name = TopicName.parse(topic)
+        if not allow_internal:
+            await self._catalog.internal.refuse("delete", name)
+        if name.partition >= 0:
+            raise InvalidArgument(
+                f"cannot delete {name.full}: it is a partition; delete {name.base.full}, or"
+                " truncate the partition to delete only its messages"
+            )
+        if not await self._catalog.partitions_of(name):
+            await self._routing.at_owner(
+                name, lambda owner, full: owner.topics.delete(full, force), load=False
+            )
+            return
+        if not force:
+            _refuse_if_used(await self._stats_of_owners(topic))
+        # After this, no partition can be created, and the deletion is always finished.
+        await self._catalog.close_partitions(name)
+        await self._end_partitions(name)
+
+    async def finish_deletion(self, topic: str) -> None:
+        """Finish the deletion of a partitioned topic, if it was interrupted."""
+        name = TopicName.parse(topic)
+        if await self._catalog.is_deleting_or_gone(name):
+            await self._end_partitions(name)
+
+    async def _end_partitions(self, name: TopicName) -> None:
+        await self._routing.at_used_partitions(
+            name.full,
+            lambda owner, full: owner.topics.delete(full, True),
+            lambda _: None,
+            load=False,
+        )
+        await self._catalog.forget(name)
+
+    async def why_space(self, topic: str) -> SpaceReport:
+        """Report why each of the topic's ledgers is still kept."""
+        found = await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.topics.why_space(name), lambda name: SpaceReport(name)
+        )
+        base, backup_id = TopicName.parse(topic).full, await self._catalog.running_backup()
+        if found[0].topic == base:
+            return replace(found[0], running_backup=backup_id)
+        return SpaceReport(
+            base,
+            sum(one.storage_bytes for one in found),
+            partitions=tuple(found),
+            store_only_bytes=sum(one.store_only_bytes for one in found),
+            running_backup=backup_id,
+        )
+
+
+def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
+    """Raise ResourceInUse if any subscription of the topic has no connected consumer.
+
+    Call this before adding partitions during a rolling upgrade from release 0.2. In that release,
+    only a connected consumer extends a subscription to new partitions.
+    """
+    for one in stats.subscriptions:
+        if not one.consumers:
+            raise ResourceInUse(
+                f"cannot add partitions to {stats.topic} during an upgrade: subscription"
+                f" {one.name!r} has no consumer and would miss the new partitions; connect a"
+                " consumer, or wait until ten minutes after all brokers were upgraded"
+            )
+
+
+def _refuse_if_used(stats: TopicStats) -> None:
+    if stats.producers:
+        raise ResourceInUse(
+            f"cannot delete the topic: {stats.topic} has {len(stats.producers)} connected"
+            f" producers, such as {stats.producers[0].name!r}; close them, or delete by force"
+        )
+    if stats.subscriptions:
+        raise ResourceInUse(
+            f"{stats.topic} has {len(stats.subscriptions)} subscriptions, such as"
+            f" {stats.subscriptions[0].name!r}; delete them, or delete the topic by force"
+        )
+    if stats.groups:
+        raise ResourceInUse(
+            f"{stats.topic} has the offsets of {len(stats.groups)} consumer groups, such as"
+            f" {stats.groups[0].name!r}; delete them, or delete the topic by force"
+        )
+    if stats.scheduled_messages:
+        raise delayed_messages_error(stats.topic, stats.scheduled_messages, "delete by force")
+
+
+async def _partition_of(routing: Routing, topic: str, message_id: MessageId) -> TopicName:
+    for name in await routing.names(topic):
+        if name.partition == message_id.partition:
+            return name
+    raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
+
+
+class RoutedMessages:
+    """Implements `MessageOperations` for any topic."""
+
+    def __init__(self, routing: Routing) -> None:
+        self._routing = routing
+
+    async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
+        return await self._routing.at_owner(
+            await _partition_of(self._routing, topic, message_id),
+            lambda owner, full: owner.messages.get(full, message_id),
+        )
+
+    async def id_at(self, topic: str, offset: int) -> MessageId:
+        if offset < 0:
+            raise InvalidArgument(f"invalid offset {offset}; offsets begin at 0")
+        names = await self._routing.names(topic)
+        if len(names) > 1:
+            raise InvalidArgument(
+                f"each of the {len(names)} partitions of {topic} has its own offsets; name the"
+                f" partition as the topic, such as {names[0].full}"
+            )
+        return await self._routing.at_owner(
+            names[0], lambda owner, full: owner.messages.id_at(full, offset)
+        )
+
+    async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
+        found = await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.messages.first_ids(name, from_ms), lambda _: ()
+        )
+        return tuple(message_id for ids in found for message_id in ids)
+
+    async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
+        found = await self._routing.at_used_partitions(
+            topic, lambda owner, name: owner.messages.last_ids(name), lambda _: ()
+        )
+        return tuple(message_id for ids in found for message_id in ids)
