@@ -56,7 +56,7 @@ class BookieHttp:
 
     async def start(self, address: Address) -> Address:
         """Open the port and return its address."""
-        return await open_admin_port(self._runner, address, tls=self._guard.tls)
+        return await open_admin_port(self._runner, address, self._guard.names, self._guard.tls)
 
     async def stop(self) -> None:
         await self._runner.cleanup()
@@ -79,8 +79,6 @@ class BookieHttp:
         if self._node.ready:
             reason = self._node.storage.space.write_status.reason
             text = f"ready, but read-only: {reason}" if reason else "ready"
-            if self._guard.warning:
-                text += f"\nWARNING: {self._guard.warning}"
             return web.Response(text=f"{text}\n")
         files = self._node.storage.files
         text = "not ready"

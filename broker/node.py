@@ -7,7 +7,6 @@ releases its topics, notifies clients, and finally closes its ports.
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable
 from functools import partial
 from importlib import import_module
@@ -18,7 +17,7 @@ from prometheus_client.registry import Collector
 
 from broker.access.context import ForCurrentPrincipal, OnBehalf
 from broker.access.control import AccessControl
-from broker.access.opening import access_control, exposure_warning
+from broker.access.opening import access_control
 from broker.api.requests import SYSTEM, Principal
 from broker.cluster.catalog.peer_topics import PeerTopics
 from broker.peers.directory import PeerDirectory
@@ -75,8 +74,6 @@ _OPTIONAL_HANDLERS: Final = {
 """Each is imported only if its port is given."""
 _WITHOUT_LOOKUP: Final = (AMQP, MQTT, ROCKETMQ)
 """Their clients do not follow a topic to its next owner, so these handlers close first."""
-
-_log = logging.getLogger(__name__)
 
 
 class BrokerNode:
@@ -136,10 +133,7 @@ class BrokerNode:
         self.gateway: Gateway | None = None
         self._peer_links: PeerLinks | None = None
         self._grpc = GrpcHandler(settings, self._open_channel, tls)
-        self._warning = exposure_warning(
-            settings.access.mode, settings.listen, settings.admin_listen
-        )
-        self._health = BrokerHealth(store, self._resolver, self._bookies, self._warning)
+        self._health = BrokerHealth(store, self._resolver, self._bookies)
         self._handlers = self._make_handlers()
         self._listening: dict[str, Address] = {}
         """The addresses that the handlers listen on, by protocol."""
@@ -150,14 +144,7 @@ class BrokerNode:
         handlers: list[ProtocolHandler] = [self._grpc]
         if settings.admin_listen is not None:
             handlers.append(
-                BrokerHttp(
-                    settings.admin_listen,
-                    settings.broker_id,
-                    self._health,
-                    self.keys,
-                    settings.advertised,
-                    self._tls,
-                )
+                BrokerHttp(settings.admin_listen, settings, self._health, self.keys, self._tls)
             )
         for protocol, class_name in _OPTIONAL_HANDLERS.items():
             if (port := getattr(settings, f"{protocol}_port")) is not None:
@@ -218,8 +205,6 @@ class BrokerNode:
         self._access = access_control(
             self.settings.access, self._store, self.keys, self.settings.broker_id, self._clock
         )
-        if self._warning:
-            _log.warning("%s", self._warning)
         await self._bookies.start()
         self._client = FramedBookieClient(
             self._network,

@@ -1201,6 +1201,20 @@ class AccessSettings:
     protect_limits: bool = False
     authorization_plugin: str = ""
     secrets_key: str = ""
+    allowed_hosts: tuple[str, ...] = ()
+
+    @property
+    def is_enforced(self) -> bool:
+        return self.mode is AccessControlMode.ENFORCE
+
+    def host_names(self, *own: Address | None) -> frozenset[str] | None:
+        """Return the names under which browsers may reach a server that has these addresses.
+
+        None stands for all names: a page of another site has no credentials.
+        """
+        if self.is_enforced:
+            return None
+        return frozenset((*self.allowed_hosts, *(one.host for one in own if one is not None)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -1264,3 +1278,8 @@ class BrokerSettings:
     rocketmq: RocketMqLimits = group(RocketMqLimits, "rocketmq")
     offload: OffloadLimits = group(OffloadLimits, "offload")
     backup: BackupLimits = group(BackupLimits, "backup")
+
+    @property
+    def host_names(self) -> frozenset[str] | None:
+        """The names under which browsers may reach the broker, or None for all."""
+        return self.access.host_names(self.listen, self.advertised, *self.listeners.values())

@@ -67,4 +67,5 @@ LABEL org.opencontainers.image.title="magnetar" \
 EXPOSE 6650 8080 6655 9092 5672 1883 8081
 USER 1000:1000
 ENTRYPOINT ["/usr/bin/python3", "-m", "magnetar"]
+# The server starts only if MAGNETAR_STANDALONE_ACCESS_CONTROL is set. An option here would override that variable.
 CMD ["standalone", "--data=/data", "--host=0.0.0.0", "--advertised=127.0.0.1", "--all-protocols"]

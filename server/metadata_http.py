@@ -53,7 +53,7 @@ class MetadataHttp:
 
     async def start(self, address: Address) -> Address:
         """Open the port, and return its address."""
-        return await open_admin_port(self._runner, address, tls=self._guard.tls)
+        return await open_admin_port(self._runner, address, self._guard.names, self._guard.tls)
 
     async def stop(self) -> None:
         await self._runner.cleanup()
@@ -66,5 +66,4 @@ class MetadataHttp:
         """Report whether the server is ready, and if not, why."""
         if self._store.problem:
             return web.json_response({"status": self._store.problem}, status=503)
-        warning = {"warning": self._guard.warning} if self._guard.warning else {}
-        return web.json_response({"status": "ok", **warning})
+        return web.json_response({"status": "ok"})

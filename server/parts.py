@@ -186,7 +186,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
         lambda: security.session(settings.metadata_url, tls, settings.session_timeout_s),
         clock,
         settings.admin_listen,
-        settings.advertised,
+        security.access.host_names(settings.listen, settings.advertised),
         tls,
     )
     async with (

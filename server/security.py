@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import logging
 import os
 import secrets
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from broker.access.opening import access_control, exposure_warning
+from broker.access.opening import access_control
 from broker.protocols.http.credentials import authorize_pages
 from broker.settings import AccessSettings, LdapSettings, OidcSettings
 from magnetar.enums import AccessControlMode, TlsMode
@@ -27,8 +26,6 @@ from metadata.store import MetadataStore
 from serverlib.http_server import PortGuard
 from serverlib.runtime.tcp import TcpNetwork
 from serverlib.runtime.tls import Tls, TlsSettings, client_context
-
-_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,17 +87,17 @@ class Security:
             await store.close()
 
     @contextmanager
-    def guard(self, store: MetadataStore, tls: Tls | None, listen: Address) -> Iterator[PortGuard]:
+    def guard(
+        self, store: MetadataStore, tls: Tls | None, names: Collection[str] | None
+    ) -> Iterator[PortGuard]:
         """Yield the access check for the HTTP port of a bookie or metadata server.
 
         The check applies the same access control as brokers do.
         """
         no_brokers = ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES))  # they never call it
         access = access_control(self.access, store, no_brokers, BrokerId(""), SystemClock())
-        if warning := exposure_warning(self.access.mode, listen):
-            _log.warning(warning)
         try:
-            yield PortGuard(tls, (authorize_pages(lambda: access),), warning)
+            yield PortGuard(tls, (authorize_pages(lambda: access),), names)
         finally:
             access.stop()
 
@@ -112,7 +109,8 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
         return tuple(options[name] or ())
 
     return AccessSettings(
-        mode=AccessControlMode(options["access_control"]),
+        mode=AccessControlMode(options["access_control"] or AccessControlMode.OFF),
+        allowed_hosts=repeated("allowed_host"),
         token_key=options["token_key"],
         token_algorithm=options["token_algorithm"],
         token_audience=options["token_audience"],

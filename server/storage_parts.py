@@ -177,7 +177,7 @@ async def serve_metadata(
     """Run a metadata server for the processes of one machine."""
     security, settings = security or Security(), settings or {}
     mode, tls = security.access.mode, security.load_tls()
-    logins = passwords_only(security.logins)
+    logins, names = passwords_only(security.logins), security.access.host_names(listen)
     if mode is not AccessControlMode.OFF and not security.logins:
         raise InvalidArgument(
             f"--access-control {mode} needs --metadata-credentials, a file with the logins of"
@@ -186,7 +186,7 @@ async def serve_metadata(
     async with AsyncExitStack() as stack:
         store = EmbeddedStore.open(data_folder(data), on_fatal=end_process)
         stack.push_async_callback(store.close)
-        guard = stack.enter_context(security.guard(store.open_session(), tls, listen))
+        guard = stack.enter_context(security.guard(store.open_session(), tls, names))
         server = MetadataServer(
             store,
             TcpNetwork(tls=tls),
@@ -209,15 +209,16 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
     """Run a bookie."""
     security, clock = settings.security, SystemClock()
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
+    names = security.access.host_names(settings.listen, settings.advertised)
     session = session_when_available(
         lambda: security.session(settings.metadata_url, tls, settings.session_timeout_s),
         clock,
         settings.admin_listen,
-        settings.advertised,
+        names,
         tls,
     )
     async with session as store:
-        with security.guard(store, tls, settings.listen) as guard:
+        with security.guard(store, tls, names) as guard:
             async with (
                 _running_bookie(settings, store, TcpNetwork(tls=tls), clock, guard) as node,
                 following_keys(store, node.keys, f"bookie {node.settings.bookie_id}", clock),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from typing import Final
 
@@ -26,7 +26,7 @@ async def session_when_available(
     open_session: Callable[[], AbstractAsyncContextManager[MetadataStore]],
     clock: Clock,
     admin_listen: Address | None,
-    advertised: Address | None,
+    names: Collection[str] | None,
     tls: Tls | None,
 ) -> AsyncIterator[MetadataStore]:
     """Open a metadata session for an `async with` block, retrying until a metadata server responds.
@@ -50,7 +50,6 @@ async def session_when_available(
     async with AsyncExitStack() as stack:
         try:
             if admin_listen is not None:
-                names = () if advertised is None else (advertised.host,)
                 await open_admin_port(runner, admin_listen, names, tls)
             while True:
                 try:

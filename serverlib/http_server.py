@@ -30,14 +30,11 @@ MAX_HEADER_BYTES: Final = MAX_TOKEN_CHARACTERS + 8_192
 
 @dataclass(frozen=True, slots=True)
 class PortGuard:
-    """The TLS settings and middlewares that protect an HTTP port.
-
-    `warning` is the text that `/readyz` shows if the port is exposed without access control.
-    """
+    """What protects an HTTP port. `open_admin_port` explains `names`."""
 
     tls: Tls | None = None
     middlewares: tuple[Any, ...] = ()
-    warning: str = ""
+    names: Collection[str] | None = ()
 
 
 UNGUARDED: Final = PortGuard()
@@ -138,14 +135,17 @@ def admin_runner(application: web.Application) -> web.AppRunner:
 
 
 async def open_admin_port(
-    runner: web.AppRunner, address: Address, names: Collection[str] = (), tls: Tls | None = None
+    runner: web.AppRunner,
+    address: Address,
+    names: Collection[str] | None = (),
+    tls: Tls | None = None,
 ) -> Address:
     """Start serving HTTP at `address`, and return the address with the actual port.
 
-    `names` lists additional host names to accept in the Host header. Raises OSError if the port
-    cannot be opened.
+    `names` are the host names to accept besides localhost. None accepts all, which is only for a
+    port that needs a login. Raises OSError if the port cannot be opened.
     """
-    runner.app.middlewares.insert(0, refuse_other_sites(address, names))
+    runner.app.middlewares.insert(0, refuse_other_sites(names))
     logging.getLogger("aiohttp.server").addFilter(_one_line)
     if tls is not None:
         runner.app.middlewares.insert(0, _require(tls))

@@ -20,7 +20,6 @@ from magnetar.errors import InvalidArgument
 from magnetar.identity import Provider
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.network import Address, is_loopback
 from magnetar.topic import check_name
 from metadata.cluster import ClusterKeys
 from metadata.store import MetadataStore
@@ -45,8 +44,6 @@ def access_control(
     users = UserCache(store)
     scram = ScramGuard(keys, settings.limits, clock)
     if settings.mode is AccessControlMode.OFF:
-        if settings.authorization_plugin:
-            raise InvalidArgument("--authorization-provider needs --access-control enforce or log")
         return AccessControl(users=users, scram=scram)  # SCRAM always needs a user
     from broker.access.broker_tokens import BrokerTokens
 
@@ -134,14 +131,3 @@ def providers_of(
         from broker.access.providers.ldap import LdapProvider
 
         yield "LDAP passwords", LdapProvider(settings.ldap, settings.limits)
-
-
-def exposure_warning(mode: AccessControlMode, *listening: Address | None) -> str:
-    """Return a warning if other machines can connect without authentication, or else ""."""
-    hosts = {one.host for one in listening if one is not None and not is_loopback(one.host)}
-    if mode is AccessControlMode.ENFORCE or not hosts:
-        return ""
-    return (
-        f"NO AUTHENTICATION is enforced on {', '.join(sorted(hosts))}: anybody who can connect may"
-        " read, change and delete everything; use --access-control enforce"
-    )

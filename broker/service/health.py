@@ -24,13 +24,8 @@ class BrokerHealth:
     """Checks the metadata store and the bookies, even before the broker has started."""
 
     def __init__(
-        self,
-        store: MetadataStore,
-        resolver: PolicyResolver,
-        bookies: BookieDirectory,
-        warning: str = "",
+        self, store: MetadataStore, resolver: PolicyResolver, bookies: BookieDirectory
     ) -> None:
-        self.warning = warning
         self._store = store
         self._resolver = resolver
         self._bookies = bookies

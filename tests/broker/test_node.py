@@ -7,8 +7,9 @@ import random
 import aiohttp
 
 from broker.node import BrokerNode
-from broker.settings import BrokerSettings
+from broker.settings import AccessSettings, BrokerSettings
 from magnetar import Client, InitialPosition
+from magnetar.enums import AccessControlMode
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import SystemClock
 from serverlib.runtime.tcp import TcpNetwork
@@ -50,6 +51,22 @@ async def test_a_broker_that_starts_says_that_it_does_not_serve() -> None:
         try:
             async with http.get(f"http://{node.admin_address}/metrics") as reply:
                 assert "magnetar_broker_serving 0.0" in await reply.text()
+        finally:
+            await node.close_admin()
+            await session.close()
+
+
+async def test_an_enforcing_broker_shows_only_public_pages_while_it_starts() -> None:
+    access = AccessSettings(AccessControlMode.ENFORCE)
+    settings = BrokerSettings(BrokerId("b1"), ANY_PORT, admin_listen=ANY_PORT, access=access)
+    async with InProcessCluster() as made, aiohttp.ClientSession() as http:
+        session = made.store.open_session()
+        node = BrokerNode(settings, session, TcpNetwork(), SystemClock(), random.Random(1))
+        await node.open_admin()
+        try:
+            for path, status in {"/healthz": 200, "/metrics": 503, "/v1/broker": 503}.items():
+                async with http.get(f"http://{node.admin_address}{path}") as reply:
+                    assert reply.status == status
         finally:
             await node.close_admin()
             await session.close()

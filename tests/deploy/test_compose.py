@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -37,9 +38,18 @@ def test_the_image_runs_the_command_line() -> None:
 
 
 @pytest.mark.compose
+def test_the_image_runs_no_open_server_unasked() -> None:
+    command = "docker", "run", "--rm", "--network=none", "magnetar:latest"
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+
+    assert done.returncode == 1 and "MAGNETAR_STANDALONE_ACCESS_CONTROL" in done.stderr
+
+
+@pytest.mark.compose
 def test_the_image_runs_a_standalone_server_by_default() -> None:
     address = f"127.0.0.1:{free_port()}"
-    options = "--detach", f"--publish={address}:6650", "--volume=/data"
+    choice = "--env=MAGNETAR_STANDALONE_ACCESS_CONTROL=off"
+    options = "--detach", f"--publish={address}:6650", "--volume=/data", choice
     container = output_of("docker", "run", *options, "magnetar:latest").strip()
     try:
         with connect(f"magnetar://{address}") as client, client.subscribe("orders", "s") as reader:

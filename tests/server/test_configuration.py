@@ -6,7 +6,6 @@ import gc
 import json
 import re
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -39,9 +38,9 @@ from server.configuration import (
     plain_key,
     variable,
 )
+from tests.server.conftest import Started
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/configuration.md"
-Started = Callable[[], AbstractAsyncContextManager[str]]
 PARTS = (
     BrokerSettings,
     BrokerLimits,
@@ -56,22 +55,6 @@ PARTS = (
     BookieLimits,
     ServerLimits,
 )
-
-
-@pytest.fixture
-def started(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Started]:
-    """Runs a server's command up to where its process would begin."""
-    made: list[Started] = []
-    monkeypatch.setattr(
-        "magnetar.cli.operating.servers._prepare_process", lambda _level, _format: None
-    )
-    monkeypatch.setattr("server.process.run", made.append)
-
-    def command(*arguments: str) -> Started:
-        typer.main.get_command(app).main([*arguments], standalone_mode=False)
-        return made.pop()
-
-    return command
 
 
 def _on_page(process: str) -> list[str]:

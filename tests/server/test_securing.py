@@ -212,7 +212,7 @@ async def test_the_http_ports_of_bookies_and_metadata_are_guarded(
 
 @needs("unshare", "nsenter", "ip", "curl")
 @pytest.mark.parametrize("guarded", [False, True])
-def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
+def test_open_processes_refuse_unknown_names_beyond_loopback(
     tmp_path: Path, secrets: Secrets, guarded: bool
 ) -> None:
     if subprocess.run(["unshare", "--net", "true"], capture_output=True).returncode:
@@ -238,12 +238,10 @@ def test_processes_warn_when_they_listen_beyond_loopback_unguarded(
             child.wait_until_ready(READY)
             initialize = magnetar("cluster", "init", metadata, secrets.login, *secrets.certificate)
             subprocess.run([*inside, *initialize], check=True)
-            readiness = subprocess.check_output(
-                [*inside, "curl", "-fsS", "--noproxy", "*", f"{LOOPBACK}:{port}/readyz"], text=True
-            )
+            curl = "curl", "-sS", "--noproxy", "*", "-H", "Host: page.example"
+            page = subprocess.check_output([*inside, *curl, f"{LOOPBACK}:{port}/readyz"], text=True)
 
-            for text in (readiness, child.log.read_text()):
-                assert ("NO AUTHENTICATION" in text) != guarded
+            assert ("--allowed-host" in page) != guarded
 
 
 def test_standalone_needs_only_a_certificate(tmp_path: Path, secrets: Secrets) -> None:

@@ -36,6 +36,9 @@ async def port() -> AsyncIterator[Address]:
         ("POST", {"Host": "Broker.Example:8080"}, 200),
         ("POST", {"Host": "page.example:8080"}, 403),
         ("GET", {"Host": "page.example"}, 403),
+        ("GET", {"Host": "broker.example."}, 200),
+        ("GET", {"Host": "console.localhost"}, 200),
+        ("GET", {"Host": "notlocalhost"}, 403),
         ("GET", {"Host": "127.0.0.1.page.example"}, 403),
         ("POST", {"Sec-Fetch-Site": "same-origin", "Origin": "https://proxy.example"}, 200),
         ("POST", {"Sec-Fetch-Site": "none"}, 200),
@@ -59,11 +62,11 @@ async def test_only_pages_of_this_port_may_use_it(
         assert answer.status == status, await answer.text()
 
 
-async def test_beyond_loopback_any_name_may_be_the_servers() -> None:
+async def test_a_port_that_needs_a_login_accepts_any_name() -> None:
     application = web.Application()
     application.router.add_get("/", served)
     runner = web.AppRunner(application)
-    port = await open_admin_port(runner, Address("0.0.0.0", 0))
+    port = await open_admin_port(runner, Address("127.0.0.1", 0), None)
     async with (
         aiohttp.ClientSession() as http,
         http.get(f"http://127.0.0.1:{port.port}/", headers={"Host": "b1.example"}) as answer,

@@ -58,23 +58,29 @@ async def principal_of(
     )
 
 
-def authorize_pages(control: Callable[[], AccessControl | None]) -> Any:
+def authorize_pages(
+    control: Callable[[], AccessControl | None], *, needs_login: bool = True
+) -> Any:
     """Return a middleware that checks permissions for the HTTP pages outside the REST API.
 
     Bookies and the metadata server use this middleware too. `control` is a function that returns
-    the access control, or None while a broker is starting. During the start, the pages need no
-    credentials, because they have no data yet.
+    the access control, or None while a broker is starting. Nobody can log in during the start,
+    so with `needs_login`, only the public pages are served then.
     """
 
     @web.middleware
     async def authorize(request: web.Request, handler: Handler) -> web.StreamResponse:
         resource, access = request.match_info.route.resource, control()
         page = "" if resource is None else resource.canonical
-        if not page or page.startswith((*REST, CONSOLE, REGISTRY, RABBITMQ)) or access is None:
+        if not page or page.startswith((*REST, CONSOLE, REGISTRY, RABBITMQ)):
             return await handler(request)
         operation = OPERATIONS.get(page, page)
         rules = RULES.get(operation)
         if rules and rules.need is Need.NOTHING:  # must not depend on a provider
+            return await handler(request)
+        if access is None:
+            if needs_login:
+                return web.Response(text="the broker is still starting; try again\n", status=503)
             return await handler(request)
         try:
             principal = await principal_of(access, request)

@@ -28,9 +28,9 @@ from broker.protocols.http.metrics import BrokerMetrics
 from broker.protocols.http.rest.api import RestApi
 from broker.service.administration.limits import REQUEST_BYTES
 from broker.service.health import BrokerHealth
+from broker.settings import BrokerSettings
 from broker.topic.state.subscription_name import group_of
 from magnetar import request_id
-from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata.brokers import HTTP
 from metadata.cluster import ClusterKeys
@@ -47,16 +47,15 @@ class BrokerHttp:
     def __init__(
         self,
         listen: Address,
-        broker_id: BrokerId,
+        settings: BrokerSettings,
         health: BrokerHealth,
         keys: ClusterKeys,
-        advertised: Address | None = None,
         tls: Tls | None = None,
     ) -> None:
         self._listen = listen
         self._tls = tls
-        self._names = () if advertised is None else (advertised.host,)
-        self._broker_id = broker_id
+        self._names = settings.host_names
+        self._broker_id = settings.broker_id
         self._health = health
         self._context: HandlerContext | None = None
         self.collectors: list[Collector] = []
@@ -74,14 +73,17 @@ class BrokerHttp:
             ]
         )
         application.middlewares.append(
-            authorize_pages(lambda: None if self._context is None else self._context.broker.access)
+            authorize_pages(
+                lambda: None if self._context is None else self._context.broker.access,
+                needs_login=settings.access.is_enforced,
+            )
         )
         application.on_response_prepare.append(add_challenges)
         self._rest = RestApi(lambda: self._context)
         self._rest.add_to(application)
         add_operator_pages(
             application,
-            lambda: f"broker {broker_id}",
+            lambda: f"broker {settings.broker_id}",
             BrokerMetrics(lambda: self._context, self.collectors),
         )
         self._runner = admin_runner(application)
@@ -140,8 +142,8 @@ class BrokerHttp:
         text = "ready"
         if problem := await self._health.storage_problem():
             text += f", but no messages can be stored: {problem}"
-        for warning in filter(None, (self._health.link_problem, self._health.warning)):
-            text += f"\nWARNING: {warning}"
+        if problem := self._health.link_problem:
+            text += f"\nWARNING: {problem}"
         return web.Response(text=f"{text}\n")
 
     async def _state(self, _: web.Request) -> web.Response:

@@ -172,7 +172,7 @@ class MqttConnection(asyncio.Protocol):
         if self.closed:
             return
         if self._websocket is None and data[:1].isupper() and self._is_new:
-            self._websocket = WebSocket(self._write_now, needs_login=self._broker.access.on)
+            self._websocket = WebSocket(self._write_now, self._broker.settings.host_names)
         try:
             self._received += data if self._websocket is None else self._websocket.unwrap(data)
         except InvalidFrame as error:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -11,6 +11,7 @@ from wsproto.connection import ConnectionState
 from wsproto.utilities import RemoteProtocolError
 
 from magnetar.errors import InvalidFrame
+from magnetar.runtime.host_names import host_problem
 
 SUBPROTOCOLS: Final = ("mqtt", "mqttv3.1")
 NORMAL_CLOSURE: Final = 1000
@@ -19,13 +20,14 @@ NORMAL_CLOSURE: Final = 1000
 class WebSocket:
     """The server's end of a WebSocket that carries MQTT packets.
 
-    A page of another site is accepted only if `needs_login`, and cannot use a certificate.
+    `names` are the host names to accept, or None if the port needs a login. Only then is a page of
+    another site accepted, and it cannot use a certificate.
     """
 
-    def __init__(self, write: Callable[[bytes], None], *, needs_login: bool) -> None:
+    def __init__(self, write: Callable[[bytes], None], names: Collection[str] | None) -> None:
         self._connection = WSConnection(ConnectionType.SERVER)
         self._write = write
-        self._needs_login = needs_login
+        self._names = names
         self.is_from_other_site = False
         self.is_closed = False
 
@@ -52,8 +54,11 @@ class WebSocket:
         origin = dict(request.extra_headers).get(b"origin", b"").decode("latin-1")
         host = urlsplit(f"//{request.host}").hostname
         self.is_from_other_site = bool(origin) and urlsplit(origin).hostname != host
-        if self.is_from_other_site and not self._needs_login:
-            self._reject(403, "pages of other hosts are refused while access control is off")
+        if self._names is not None:
+            if problem := host_problem(request.host, self._names):
+                self._reject(403, problem)
+            if self.is_from_other_site:
+                self._reject(403, "pages of other hosts need --access-control enforce")
         chosen = next((one for one in SUBPROTOCOLS if one in request.subprotocols), None)
         self._write(self._connection.send(events.AcceptConnection(chosen)))
 

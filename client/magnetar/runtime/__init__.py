@@ -5,6 +5,7 @@ simulator can pass deterministic ones. The servers' real sockets and disks are i
 
 - `clock`: the `Clock` interface and the system clock.
 - `network`: the `Network` interface and addresses.
+- `host_names`: the names under which a port without a login may be reached.
 - `pem`: reads certificates and private keys.
 - `disk`: the `Disk` interface.
 - `allocator`: keeps freed memory for the next large frames.

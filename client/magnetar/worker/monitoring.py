@@ -6,7 +6,7 @@ import asyncio
 import re
 import socket
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -15,6 +15,7 @@ from typing import Final
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Listener
 from magnetar.many_topics.topic_choice import Topics
+from magnetar.runtime.host_names import host_problem
 from magnetar.worker.app import App
 from magnetar.worker.signatures import name_of
 
@@ -67,20 +68,28 @@ def _escaped(label: str) -> str:
 
 
 @contextmanager
-def serving(app: App, host: str, port: int) -> Iterator[int]:
-    """Serve the pages from a thread, and yield the port. Call this in the app's event loop."""
+def serving(app: App, host: str, port: int, names: Collection[str] = ()) -> Iterator[int]:
+    """Serve the pages from a thread, and yield the port. Call this in the app's event loop.
+
+    `names` are the host names to accept besides `host` and localhost.
+    """
     loop = asyncio.get_running_loop()
 
     class Handler(BaseHTTPRequestHandler):
         timeout = TIMEOUT_S
 
-        def do_GET(self) -> None:
+        def _page(self) -> tuple[HTTPStatus, str]:
+            if problem := host_problem(self.headers.get("Host", ""), (host, *names)):
+                return HTTPStatus.FORBIDDEN, f"{problem}\n"
             response = asyncio.run_coroutine_threadsafe(page(app, self.path), loop)
             try:
-                status, text = response.result(TIMEOUT_S)
+                return response.result(TIMEOUT_S)
             except TimeoutError:
                 response.cancel()
-                status, text = HTTPStatus.SERVICE_UNAVAILABLE, "the event loop is blocked\n"
+                return HTTPStatus.SERVICE_UNAVAILABLE, "the event loop is blocked\n"
+
+        def do_GET(self) -> None:
+            status, text = self._page()
             self.send_response(status)
             self.send_header("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
             self.end_headers()

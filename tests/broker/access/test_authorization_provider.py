@@ -11,8 +11,7 @@ from broker.access.authorizer import Authorizer
 from broker.access.rules import Need, Resource
 from broker.api.requests import Principal
 from broker.settings import AuthenticationLimits
-from magnetar.enums import AccessControlMode
-from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
+from magnetar.errors import ConnectionFailed, Unauthorized
 from tests.broker.access.guarded import ORDERS, QUICK, WAIT_MS, access, bearer, client, get, prepare
 from tests.broker.access.plug_ins import install
 from tests.broker.world import TestClock
@@ -72,14 +71,6 @@ async def test_a_failing_provider_refuses_all_but_superusers_and_reveals_nothing
 
     assert (status, str(rules) in text) == (503, False)
     assert (await get(node, STATS, bearer("root")))[0] == 200
-
-
-async def test_a_provider_needs_access_control(made):
-    with pytest.raises(InvalidArgument, match="needs --access-control"):
-        async with made.broker(
-            "b1", access=access(AccessControlMode.OFF, authorization_plugin="x")
-        ):
-            pass
 
 
 class Scripted:

@@ -1,4 +1,4 @@
-"""Revoking tokens, finding clients without credentials, and the warning of an open broker."""
+"""Revoking tokens, and finding clients without credentials."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ import pytest
 from jwt.utils import base64url_decode, base64url_encode
 from typer.testing import CliRunner
 
-from broker.access import opening
 from broker.node import BrokerNode
 from magnetar import AuthenticationToken
 from magnetar.cli.app import app
@@ -19,7 +18,6 @@ from magnetar.cli.operating.new_key import new_key
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import token_id
-from magnetar.runtime.network import Address
 from magnetar.tokens import Key, Verifier
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.access.guarded import KEY, QUICK, TENANTS, WAIT_MS, access, bearer, client, get
@@ -130,29 +128,3 @@ async def test_a_stream_without_credentials_stays_open_and_listed(made: InProces
             lambda: max(one.count for one in node.broker.access.refusals.latest()) >= 5
         )
         await producer.send(b"1")
-
-
-@pytest.mark.parametrize(
-    "host, mode, warns",
-    [
-        ("0.0.0.0", "off", True),
-        ("::", "log", True),
-        ("broker1", "off", True),
-        ("0.0.0.0", "enforce", False),
-        ("127.0.0.1", "off", False),
-        ("::1", "off", False),
-        ("localhost", "off", False),
-    ],
-)
-def test_which_brokers_are_exposed(host: str, mode: str, warns: bool) -> None:
-    assert bool(opening.exposure_warning(AccessControlMode(mode), Address(host, 1), None)) == warns
-
-
-async def test_an_exposed_broker_says_so(
-    made: InProcessCluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(opening, "is_loopback", lambda _host: False)
-    async with made.broker("b1") as node:
-        status, text = await get(node, "/readyz")
-    assert status == 200 and text.startswith("ready\nWARNING: NO AUTHENTICATION")
-    assert "NO AUTHENTICATION" in caplog.text

@@ -7,7 +7,8 @@ import re
 import signal
 from collections import Counter
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
@@ -136,12 +137,13 @@ async def linger():
 
 @pytest.mark.extended
 def test_the_pages_are_served(folder, client, topic):
-    def get(path):
-        with build_opener(ProxyHandler({})).open(f"http://{address}{path}") as response:
+    def get(path, host="worker.example"):
+        request = Request(f"http://{address}{path}", headers={"Host": host})
+        with build_opener(ProxyHandler({})).open(request) as response:
             return response.read().decode()
 
     fill(client, topic, 3)
-    with folder.worker("--http-port", "0"):
+    with folder.worker("--http-port", "0", "--allowed-host", "worker.example"):
         address = folder.until(lambda: re.search(r"metrics are at (\S+)\n", folder.log))[1]
         for name in ("plain", "async"):
             wait_until_drained(client, topic, name)
@@ -150,6 +152,9 @@ def test_the_pages_are_served(folder, client, topic):
         assert re.findall(r"^magnetar_worker_handled_total.* (\d+)$", get("/metrics"), re.M) == [
             *"33"
         ]
+        with pytest.raises(HTTPError, match="403") as refused:
+            get("/metrics", "page.example")
+        refused.value.close()
 
 
 @pytest.mark.extended

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.options import DEFAULT_URL, LogLevel, ServiceUrl
+from magnetar.cli.parsing.host_names import only_host_names
 from magnetar.cli.saved_contexts import URL_VARIABLE
 from magnetar.errors import InvalidArgument, MagnetarError
 
@@ -46,6 +47,15 @@ def worker(
         ),
     ] = None,
     host: Annotated[str, typer.Option(help="Interface for --http-port.")] = "127.0.0.1",
+    allowed_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            callback=only_host_names,
+            help="Host name that --http-port accepts besides addresses and localhost; can be"
+            " repeated.",
+        ),
+    ] = None,
     log_level: Annotated[
         LogLevel, typer.Option(help="Log level, unless the app configures logging itself.")
     ] = LogLevel.INFO,
@@ -88,7 +98,7 @@ def worker(
         with sigterm_event(asyncio.get_running_loop()) as stop, ExitStack() as stack:
             if http_port is not None:
                 port = stack.enter_context(
-                    serving(app, host, http_port and http_port + (index or 0))
+                    serving(app, host, http_port and http_port + (index or 0), allowed_host or ())
                 )
                 _log.info("health and metrics are at %s:%d", host, port)
             _log.info("running %s at %s", target, url)

@@ -8,8 +8,11 @@ from typing import Final
 import typer
 
 from magnetar.cli.operating.option_groups import option, text, texts
+from magnetar.cli.parsing.host_names import only_host_names
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.enums import AccessControlMode
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.network import is_loopback
 
 
 def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list[str] | None:
@@ -23,26 +26,13 @@ def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list
     return re.split(r" (?=[^=, ]+=[^=, ]+=)", " ".join(values))
 
 
-ACCESS_OPTIONS: Final = (
-    option(
-        "access-control",
-        AccessControlMode,
-        AccessControlMode.OFF,
-        help="Authenticate clients, and log or refuse those without permission.",
-    ),
+_LOGIN_OPTIONS: Final = (
     texts("superuser", "ROLE", "Role that has all permissions"),
     texts("metrics-role", "ROLE", "Restrict /metrics to this role and superusers"),
     texts(
         "replication-role",
         "ROLE=TENANT",
         "Allow a peer with this role to replicate the tenant (* for all tenants) to this cluster",
-    ),
-    option(
-        "protect-limits",
-        bool,
-        False,
-        help="Allow only superusers to change max_* policies and backlog quotas, or to delete a"
-        " topic or namespace that has its own limits.",
     ),
     text(
         "token-key",
@@ -99,9 +89,55 @@ ACCESS_OPTIONS: Final = (
         "Ask this installed plug-in about permissions before the grants.",
     ),
 )
+ACCESS_OPTIONS: Final = (
+    option(
+        "access-control",
+        AccessControlMode | None,
+        None,
+        help="Authenticate clients, and log or refuse those without permission. Required with a"
+        " --host beyond loopback or an option for logins; otherwise off by default.",
+    ),
+    option(
+        "allowed-host",
+        list[str] | None,
+        None,
+        metavar="NAME",
+        callback=only_host_names,
+        help="Also accept this host name over HTTP and WebSocket while access control is not"
+        " enforced; can be repeated.",
+    ),
+    *_LOGIN_OPTIONS,
+    option(
+        "protect-limits",
+        bool,
+        False,
+        help="Allow only superusers to change max_* policies and backlog quotas, or to delete a"
+        " topic or namespace that has its own limits.",
+    ),
+)
 SECRETS_KEY: Final = text(
     "secrets-key",
     "FILE",
     "Key that encrypts the secrets of access keys, the same at all brokers. A standalone server"
     " creates one in its data folder by default.",
 )
+
+
+def require_access_choice(context: typer.Context, host: str) -> None:
+    """Raise InvalidArgument if a server on `host` would be open although nobody has chosen that."""
+    given = context.params
+    if given["access_control"] is not None:
+        return
+    variable = f"{context.auto_envvar_prefix}_ACCESS_CONTROL"
+    for one in _LOGIN_OPTIONS:
+        if given[one.name] and given[one.name] != one.default:
+            raise InvalidArgument(
+                f"--{one.name.replace('_', '-')} has no effect without access control; add"
+                f" --access-control enforce, or set {variable}=enforce"
+            )
+    if not is_loopback(host):
+        raise InvalidArgument(
+            f"other machines can reach --host {host}, so choose who may use this server: add"
+            " --access-control enforce to require logins, or --access-control off to let anybody"
+            f" read, change and delete everything; the variable is {variable}"
+        )

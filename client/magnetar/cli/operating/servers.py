@@ -14,7 +14,7 @@ from typing import Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY
+from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY, require_access_choice
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.store_options import STORE_OPTIONS
 from magnetar.cli.operating.tls_options import (
@@ -228,6 +228,14 @@ def settings_of(context: typer.Context, process: str, changes: list[str] | None)
     )
 
 
+def _listening_host(context: typer.Context, text: str) -> str:
+    from server.advertised import listening_host
+
+    host = listening_host(text)
+    require_access_choice(context, host)
+    return host
+
+
 def _security(context: typer.Context) -> Any:
     from server.security import Security
 
@@ -265,13 +273,13 @@ def standalone(
     """Run a whole cluster in one process. Messages are stored durably on the local disk."""
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import advertised_address, listening_host
+    from server.advertised import advertised_address
     from server.object_stores import ObjectStores
     from server.parts import Standalone, serve_standalone
     from server.process import run
 
     usual = USUAL_PORTS if all_protocols else {}
-    host = listening_host(host)
+    host = _listening_host(context, host)
     settings = Standalone(
         data=data,
         listen=Address(host, port),
@@ -308,11 +316,10 @@ def serve_metadata_command(
     """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import listening_host
     from server.process import run
     from server.storage_parts import serve_metadata
 
-    host = listening_host(host)
+    host = _listening_host(context, host)
     values = _set_values(context, "metadata", changes)
     run(
         lambda: serve_metadata(
@@ -348,11 +355,11 @@ def bookie(
     """Run a bookie, which stores messages."""
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import advertised_address, listening_host
+    from server.advertised import advertised_address
     from server.process import run
     from server.storage_parts import Bookie, serve_bookie
 
-    host = listening_host(host)
+    host = _listening_host(context, host)
     settings = Bookie(
         metadata_url=metadata,
         session_timeout_s=session_timeout_s,
@@ -407,12 +414,7 @@ def broker(
     """
     _prepare_process(log_level, log_format)
     from magnetar.runtime.network import Address
-    from server.advertised import (
-        advertised_address,
-        listening_host,
-        named_listeners,
-        protocol_listeners,
-    )
+    from server.advertised import advertised_address, named_listeners, protocol_listeners
     from server.object_stores import ObjectStores
     from server.parts import Broker, serve_broker
     from server.process import run
@@ -428,7 +430,7 @@ def broker(
             f"a listener cannot open port {min(taken)}, which another option has; end it in"
             " @LOCAL_PORT with a free port"
         )
-    host = listening_host(host)
+    host = _listening_host(context, host)
     settings = Broker(
         metadata_url=metadata,
         session_timeout_s=session_timeout_s,

@@ -10,6 +10,7 @@ An ambiguous value, such as `1M` for minutes or months, is refused.
 - `definitions_file`: the files of RabbitMQ's definitions.
 - `option_sources`: tells whether a value came from the command line, the environment or a file.
 - `empty_names`: refuses an empty name, which would widen the target of a command.
+- `host_names`: refuses an `--allowed-host` that no request can match.
 - `option_order`: lets the connection options stand in any position.
 - `bash_words`: makes bash completion work for words that contain `:` or `=`.
 - `tables`: AMQP's arguments and headers.

@@ -300,13 +300,15 @@ async def test_a_connection_without_connect_is_closed(empty_cluster):
     assert await (await empty_cluster.client(None)).closed() is None
 
 
-@pytest.mark.parametrize(("origin", "status"), [("http://h:3000", 101), ("http://other", 403)])
+@pytest.mark.parametrize(
+    ("origin", "status"), [("http://localhost:3000", 101), ("http://other", 403)]
+)
 async def test_without_access_control_pages_of_other_hosts_are_refused(cluster, origin, status):
     raw = await cluster.client(None)
 
     raw.writer.write(
-        f"GET /mqtt HTTP/1.1\r\nHost: h:1883\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
-        f"Origin: {origin}\r\nSec-WebSocket-Key: {'A' * 22}==\r\n"
+        "GET /mqtt HTTP/1.1\r\nHost: localhost:1883\r\nUpgrade: websocket\r\n"
+        f"Connection: Upgrade\r\nOrigin: {origin}\r\nSec-WebSocket-Key: {'A' * 22}==\r\n"
         "Sec-WebSocket-Version: 13\r\n\r\n".encode()
     )
 

@@ -97,6 +97,7 @@ class LocalCluster:
             self._metadata,
             f"--id={node.name}",
             f"--host={node.host}",
+            "--access-control=off",
             f"--port={node.port}",
             f"--admin-port={node.http_port}",
             f"--session-timeout-s={SESSION_TIMEOUT_S}",

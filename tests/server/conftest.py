@@ -1,0 +1,29 @@
+"""Fixtures for the tests of the server commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+
+import pytest
+import typer
+
+from magnetar.cli.app import app
+
+Started = Callable[[], AbstractAsyncContextManager[str]]
+
+
+@pytest.fixture
+def started(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Started]:
+    """Runs a server's command up to where its process would begin."""
+    made: list[Started] = []
+    monkeypatch.setattr(
+        "magnetar.cli.operating.servers._prepare_process", lambda _level, _format: None
+    )
+    monkeypatch.setattr("server.process.run", made.append)
+
+    def command(*arguments: str) -> Started:
+        typer.main.get_command(app).main([*arguments], standalone_mode=False)
+        return made.pop()
+
+    return command
