@@ -1198,7 +1198,6 @@ class AccessSettings:
     limits: AuthenticationLimits = group(AuthenticationLimits, "authentication")
     metrics_roles: tuple[str, ...] = ()
     replication_roles: tuple[str, ...] = ()
-    protect_limits: bool = False
     authorization_plugin: str = ""
     secrets_key: str = ""
     allowed_hosts: tuple[str, ...] = ()

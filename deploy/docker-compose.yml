@@ -134,7 +134,6 @@ services:
       MAGNETAR_BROKER_ACCESS_CONTROL: enforce
       MAGNETAR_BROKER_SUPERUSER: admin
       MAGNETAR_BROKER_METRICS_ROLE: prometheus
-      MAGNETAR_BROKER_PROTECT_LIMITS: "true"
       MAGNETAR_BROKER_TOKEN_KEY: /secrets/token.key
       MAGNETAR_BROKER_SECRETS_KEY: /secrets/secrets.key
       MAGNETAR_BROKER_METADATA_CREDENTIALS: /secrets/metadata.login

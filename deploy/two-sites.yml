@@ -48,7 +48,6 @@ x-node: &node
     - --superuser=admin
     - --metrics-role=prometheus
     - --replication-role=replication=public
-    - --protect-limits
     - --token-key=/secrets/token.key
     - --metadata-credentials=/secrets/metadata.login
 

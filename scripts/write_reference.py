@@ -33,7 +33,7 @@ SHARED_OPTIONS = {
     "Client ports": ("broker", "--((http|pulsar|kafka|amqp|mqtt|rocketmq|tls)-)?port"),
     "Access control": (
         "broker",
-        "--(access-control|allowed-host|superuser|.*-role|protect-limits|(token|oidc|ldap)-.*"
+        "--(access-control|allowed-host|superuser|.*-role|(token|oidc|ldap)-.*"
         "|users-file|.*-provider)",
     ),
     "TLS certificates": ("broker", "--tls-(certificate|key|trust-certs)"),

@@ -139,7 +139,6 @@ def access_settings(options: Mapping[str, Any]) -> AccessSettings:
         ),
         metrics_roles=repeated("metrics_role"),
         replication_roles=repeated("replication_role"),
-        protect_limits=options["protect_limits"],
         authorization_plugin=options["authorization_provider"],
         secrets_key=options.get("secrets_key", ""),
     )

@@ -62,7 +62,6 @@ class AccessControl:
         *,
         metrics_roles: Collection[str] = (),
         replication_roles: Collection[tuple[str, str]] = (),
-        protect_limits: bool = False,
         authorizer: Authorizer | None = None,
         users: UserCache | None = None,
         scram: ScramGuard | None = None,
@@ -75,7 +74,6 @@ class AccessControl:
         self._authorizer = authorizer
         self._metrics_roles = frozenset(metrics_roles)
         self._replication_roles = frozenset(replication_roles)
-        self._protect_limits = protect_limits
         self._mode = mode
         self._enforced = mode is AccessControlMode.ENFORCE
         self._superusers = frozenset(superusers)
@@ -413,8 +411,7 @@ class AccessControl:
         roles = principal.names_in("")
         if roles & self._superusers:
             return AllowedBy.SUPERUSER
-        is_restricted = bool(self._metrics_roles or principal.tenant)  # they name all tenants
-        if operation == METRICS and is_restricted and not roles & self._metrics_roles:
+        if operation == METRICS and not roles & self._metrics_roles:  # they name all tenants
             return NotPermitted(
                 f"role {role!r} may not read the metrics; they are restricted to superusers and"
                 " the roles given with --metrics-role"
@@ -504,10 +501,9 @@ class AccessControl:
     ) -> Decision:
         """Return `allowed`, or an error if the operation would delete protected policies.
 
-        The option --protect-limits protects the rate and limit policies: only superusers may change
-        or remove them.
+        Only superusers may change or remove the rate and limit policies.
         """
-        if not self._protect_limits or not RULES[operation].deletes_policies:
+        if not RULES[operation].deletes_policies:
             return allowed
         assert self._grants_cache is not None
         names = await self._grants_cache.policy_names(
@@ -516,7 +512,7 @@ class AccessControl:
         if protected := sorted(names & PROTECTED_POLICIES):
             return NotPermitted(
                 f"role {role!r} may not delete {resource}, since that would remove"
-                f" {', '.join(protected)}; with --protect-limits, a superuser has to delete it"
+                f" {', '.join(protected)}; a superuser has to delete it"
             )
         return allowed
 

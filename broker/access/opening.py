@@ -63,7 +63,6 @@ def access_control(
         clock,
         BrokerTokens(keys, broker_id, clock),
         metrics_roles=settings.metrics_roles,
-        protect_limits=settings.protect_limits,
         replication_roles=[*map(_role_and_tenant, settings.replication_roles)],
         authorizer=_authorizer(settings, clock),
         scram=scram,

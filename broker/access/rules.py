@@ -47,12 +47,16 @@ They protect tenants from each other, so only superusers may change them.
 SET_ISOLATION: Final = "policies.set_isolation"
 ISOLATION_POLICIES: Final = frozenset({"primary_brokers", "secondary_brokers"})
 SET_LIMITS: Final = "policies.set_limits"
+_SEGMENT_POLICIES: Final = ("max_ledger_bytes", "max_ledger_age_ms")
+"""They limit no tenant, and Kafka Streams sets them on the topics that it creates."""
 LIMIT_POLICIES: Final = frozenset(
-    one.name for one in fields(TopicPolicies) if one.name.startswith(("max_", "backlog_quota_"))
+    one.name
+    for one in fields(TopicPolicies)
+    if one.name.startswith(("max_", "backlog_quota_")) and one.name not in _SEGMENT_POLICIES
 ) | {EXPIRY_SUSPENDED}
 """The names of the policies that set a maximum or a backlog quota, or suspend the quota.
 
-With --protect-limits, only superusers may change them.
+Only superusers may change them.
 """
 PROTECTED_POLICIES: Final = RATE_POLICIES | ISOLATION_POLICIES | LIMIT_POLICIES
 METRICS: Final = "cluster.metrics"
@@ -138,7 +142,7 @@ class Rules:
     for_peers: bool
     """Whether --replication-role allows them, as a peer needs them to replicate or to fail over."""
     deletes_policies: bool
-    """Whether they delete a resource with its policies, which --protect-limits can refuse."""
+    """Whether they delete a resource with its policies, which may need a superuser."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -68,12 +68,6 @@ externalAccess:
   # port firstNodePort+N plus 100 for Pulsar, 200 for Kafka, 300 for AMQP, 400 for MQTT and 500 for RocketMQ.
   protocols: false
 
-# If true, only superusers and the role `prometheus` can read /metrics, and only superusers can change limits
-# (--metrics-role, --protect-limits). `auto` means true for a new release, and keeps the current value in an upgrade.
-# If both existingSecret and podMonitor.tokenSecret are set, `auto` starts as false, because what looks like a new
-# release may be a running cluster under Argo CD.
-restrictAccess: auto
-
 # Where brokers offload ledgers to: a bucket, or a volume that they all mount. Off while url and existingClaim are empty.
 objectStore:
   url: "" # s3://BUCKET/PREFIX

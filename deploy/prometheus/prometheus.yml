@@ -6,7 +6,7 @@ rule_files: [alerts.yml]
 
 scrape_configs:
   - job_name: magnetar-brokers
-    # With access control, brokers require a token. If --metrics-role is set, it must be for that role:
+    # With access control, brokers and bookies require a token of their --metrics-role:
     # authorization: { credentials_file: /etc/prometheus/magnetar.token }
     static_configs:
       - targets: ["10.0.0.1:8080", "10.0.0.2:8080", "10.0.0.3:8080"]

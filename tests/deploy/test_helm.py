@@ -112,22 +112,11 @@ def test_with_a_host_each_protocol_gets_the_node_port_that_is_advertised(tmp_pat
     assert allowed >= {port for _, port in ports.values()}
 
 
-@pytest.mark.parametrize(
-    ("options", "restricted"),
-    [
-        ("", True),
-        ("--is-upgrade", False),
-        ("--is-upgrade --set=restrictAccess=true", True),
-        ("--set=restrictAccess=false", False),
-        ("--set=podMonitor.tokenSecret=scrape", True),
-        ("--set=podMonitor.tokenSecret=scrape,existingSecret=own", False),
-    ],
-)
-def test_only_new_releases_restrict_access_unasked(options: str, restricted: bool) -> None:
+@pytest.mark.parametrize("options", ["", "--is-upgrade", "--set=restrictAccess=false"])
+def test_prometheus_may_read_the_metrics_of_every_release(options: str) -> None:
     text = output_of("helm", "template", "demo", CHART, *options.split())
 
-    for option in ("- --metrics-role=prometheus", "- --protect-limits"):
-        assert text.count(option) == (2 if restricted else 0)
+    assert text.count("- --metrics-role=prometheus") == 2
 
 
 @pytest.mark.parametrize(

@@ -80,6 +80,14 @@ def test_an_option_for_logins_is_not_ignored(prepare, monkeypatch, server):
         prepare(server)
 
 
+@pytest.mark.parametrize("server", SERVERS)
+def test_the_former_option_for_limits_is_still_accepted(prepare, tmp_path, monkeypatch, server):
+    (tmp_path / "file").write_text(f"[{server}]\nprotect_limits = true\n")
+    monkeypatch.setenv(f"MAGNETAR_{server.upper()}_PROTECT_LIMITS", "true")
+
+    prepare(server, "--protect-limits", f"--config={tmp_path / 'file'}")
+
+
 @pytest.mark.parametrize("name", ["http://mq.example", "mq.example:8080", "*.example", ""])
 def test_an_allowed_host_that_cannot_match_is_refused(prepare, name):
     with pytest.raises(typer.BadParameter, match="invalid host name"):

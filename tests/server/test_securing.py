@@ -199,7 +199,8 @@ async def test_the_http_ports_of_bookies_and_metadata_are_guarded(
                 assert (await ask(port, path, None))[0] == 200
             assert (await ask(port, "/metrics", None, "app"))[0] == 400
             assert (await ask(port, "/metrics", tls))[0] == 401
-            assert (await ask(port, "/metrics", tls, "app"))[0] == 200
+            assert (await ask(port, "/metrics", tls, "app"))[0] == 403
+            assert (await ask(port, "/metrics", tls, "root"))[0] == 200
 
         body = {"reason": "a test", "read_only": False}
         for action in ("accept-loss", "read-only", "gc"):

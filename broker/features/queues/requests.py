@@ -235,8 +235,7 @@ class ExchangeRequests:
         await self._access.check(principal, "policies.set", resource)
         for operation in (PRODUCE, CONSUME, "queues.delete"):
             await self._access.check_not_denied(principal, operation, resource)
-        is_operator = isinstance(item, Policy) and item.is_operator
-        if is_operator and self._context.settings.access.protect_limits:
+        if isinstance(item, Policy) and item.is_operator:
             await self._access.check(principal, SET_LIMITS, Resource())
         await self.open_namespace(principal, namespace)
         if not remove:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import heapq
 import math
 from collections.abc import Generator, Iterable, Iterator
-from dataclasses import replace
 from typing import Final
 
 from prometheus_client.core import Metric
@@ -13,11 +12,10 @@ from prometheus_client.core import Metric
 from broker.protocols.http.topic_metrics import Labels, subscription_label
 from broker.service.monitoring import lags
 from broker.service.monitoring.lags import Consuming
-from broker.settings import BrokerSettings, MetricLimits
+from broker.settings import MetricLimits
 from broker.topic.retention.holds import SUBSCRIPTION
 from broker.topic.topic import Topic
 from magnetar.dead_letter import REDRIVE
-from magnetar.enums import AccessControlMode
 from metadata.unloaded_state import UnloadedState
 from serverlib.metric_table import ITEMS_PER_PAUSE, PAUSE, MetricTable, Value
 
@@ -35,14 +33,6 @@ LAG_METRICS: Final = MetricTable(
     "magnetar_lag_",
     {"Lag": {name + "{namespace,topic,kind,name}": text for name, text in _TEXTS.items()}},
 )
-
-
-def lag_limits(settings: BrokerSettings) -> MetricLimits:
-    """The series name topics, so they are off by default where one tenant could read another's."""
-    access = settings.access
-    is_shared = access.mode is AccessControlMode.ENFORCE and not access.metrics_roles
-    is_wanted = settings.metrics.topics or not is_shared
-    return settings.metrics if is_wanted else replace(settings.metrics, subscriptions=0)
 
 
 def lag_values(

@@ -14,7 +14,7 @@ from broker.features.queues.dead_letters import ExchangeDeadLetters
 from broker.features.transactions.feature import count_unfinished
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.dispatch_metrics import dispatch_metrics
-from broker.protocols.http.lag_metrics import LAG_METRICS, lag_limits, lag_values
+from broker.protocols.http.lag_metrics import LAG_METRICS, lag_values
 from broker.protocols.http.offload_metrics import OFFLOAD_METRICS, offload_sums, offload_values
 from broker.protocols.http.pulsar_metrics import PULSAR_METRICS, pulsar_values
 from broker.protocols.http.topic_metrics import TOPIC_METRICS, TopicSnapshot
@@ -227,7 +227,7 @@ class BrokerMetrics(Collector):
             snapshot.values | snapshot.discarded(broker.parts.site.discarded)
         )
         now_ms = broker.clock.wall_ms()
-        lags = yield from lag_values(topics, unloaded, lag_limits(broker.settings), now_ms)
+        lags = yield from lag_values(topics, unloaded, broker.settings.metrics, now_ms)
         yield from LAG_METRICS.families(lags)
         named = replace(PULSAR_METRICS, labels={"cluster": broker.peers.own_name})
         aliases = yield from pulsar_values(snapshot, broker.clock.monotonic_s())

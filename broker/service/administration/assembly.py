@@ -278,7 +278,7 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
         await broker.permit(principal, SET_RATES, Resource())
     if ISOLATION_POLICIES.intersection(names):
         await broker.permit(principal, SET_ISOLATION, Resource())
-    if broker.settings.access.protect_limits and LIMIT_POLICIES.intersection(names):
+    if LIMIT_POLICIES.intersection(names):
         await broker.permit(principal, SET_LIMITS, Resource())
     if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
         raise NotSupported(

@@ -184,7 +184,7 @@ class Queues:
         """Create or replace a policy. It applies to existing queues at once.
 
         The caller must be an administrator of the tenant, and no ACL may deny it writing, reading
-        or deleting topics. With `--protect-limits`, only a superuser can set an operator policy.
+        or deleting topics. Only a superuser can set an operator policy.
 
         Args:
             policy: The policy.

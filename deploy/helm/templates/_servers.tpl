@@ -173,19 +173,6 @@ for the other servers. This does not call `probe`, which lacks the check if imag
   {{- include "magnetar.container" . | nindent 2 }}
 {{- end }}
 
-{{/* Not empty if `restrictAccess` applies; values.yaml explains auto. */}}
-{{- define "magnetar.restrictAccess" -}}
-{{- $wanted := toString .Values.restrictAccess }}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-broker") }}
-{{- if has $wanted (list "true" "false") }}
-{{- if eq $wanted "true" }}yes{{ end }}
-{{- else if $running }}
-{{- $arguments := (first $running.spec.template.spec.containers).args }}
-{{- if and (has "--metrics-role=prometheus" $arguments) (has "--protect-limits" $arguments) }}yes{{ end }}
-{{- else if and .Release.IsInstall (not (and .Values.existingSecret .Values.podMonitor.tokenSecret)) }}yes
-{{- end }}
-{{- end }}
-
 {{/* The fields common to bookie and broker containers. The caller may continue `env`. */}}
 {{- define "magnetar.node" -}}
 args:
@@ -201,10 +188,7 @@ args:
   - --advertised=$(POD).{{ include "magnetar.domain" . }}
   - --access-control=enforce
   - {{ printf "--superuser=%s" (include "magnetar.superuser" .) | quote }}
-  {{- if include "magnetar.restrictAccess" . }}
   - --metrics-role=prometheus
-  - --protect-limits
-  {{- end }}
   - --token-key=/secrets/token.key
   {{- if eq .role "broker" }}
   - --secrets-key=/secrets/secrets.key

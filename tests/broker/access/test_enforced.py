@@ -209,7 +209,7 @@ async def test_http_asks_for_the_same(made: InProcessCluster) -> None:
         assert (await call("GET", "/readyz"))[0] == 200
         assert (await call("GET", "/metrics"))[0] == 401
         assert (await call("GET", "/%6Detrics"))[0] == 401
-        assert (await call("GET", "/metrics", "prometheus"))[0] == 200
+        assert (await call("GET", "/metrics", "root"))[0] == 200
         assert (await call("GET", "/v1/broker", "app"))[0] == 403
         assert (await call("GET", sales))[0] == 401
         status, reason = await call("PUT", "/admin/v2/namespaces/shop/new", "app")

@@ -36,7 +36,7 @@ ALLOWED = {
     ROLES: "cluster.health",
     ROLES[1:]: """
         groups.list
-        cluster.get cluster.metrics cluster.diagnose schemas.find definitions.import
+        cluster.get cluster.diagnose schemas.find definitions.import
         definitions.export queues.list clusters.exchange_settings
         transactions.list
         devices.list retained.read retained.delete""",

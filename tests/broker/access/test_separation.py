@@ -1,4 +1,4 @@
-"""The options that separate tenants: for metrics, limits and peers."""
+"""What separates tenants: the rules for metrics, limits and peers."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import pytest
 
 from broker.access.opening import access_control
 from broker.api.requests import SYSTEM, NotPermitted, Principal
+from broker.settings import AccessSettings
 from magnetar import InitialPosition
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
@@ -23,8 +24,8 @@ from tests.support.waiting import eventually
 SALES = "shop/sales"
 
 
-@pytest.mark.parametrize(("roles", "status"), [((), 200), (("prometheus",), 403)])
-async def test_metrics_can_be_reserved_for_a_role(made, roles, status) -> None:
+@pytest.mark.parametrize(("roles", "status"), [((), 403), (("prometheus",), 200)])
+async def test_metrics_are_for_superusers_and_their_role(made, roles, status) -> None:
     async with made.broker("b1", access=access(metrics_roles=roles)) as node:
         await prepare(node)
         for path in ("/metrics", "/metrics/"):
@@ -32,24 +33,23 @@ async def test_metrics_can_be_reserved_for_a_role(made, roles, status) -> None:
                 (await get(node, path, bearer(role)))[0]
                 for role in ("root", "prometheus", "boss", "app")
             ]
-            assert found == [200, 200, status, status]
+            assert found == [200, status, 403, 403]
 
 
-@pytest.mark.parametrize("roles", [(), ("prometheus",)])
-async def test_only_reserved_metrics_name_subscriptions(made, roles) -> None:
-    async with made.broker("b1", access=access(metrics_roles=roles)) as node:
+async def test_metrics_name_subscriptions(made) -> None:
+    async with made.broker("b1", access=access()) as node:
         await prepare(node)
         async with client(node, "root") as root:
             await root.subscribe(ORDERS, "secret-project")
 
             metrics = await get(node, "/metrics", bearer("root"))
 
-        assert ("secret-project" in str(metrics)) == bool(roles)
+        assert "secret-project" in str(metrics)
 
 
 async def test_protected_limits_are_for_superusers(made) -> None:
     async with (
-        made.broker("b1", access=access(protect_limits=True)) as node,
+        made.broker("b1", access=access()) as node,
         client(node, "root") as root,
         client(node, "boss") as boss,
     ):
@@ -85,7 +85,7 @@ async def test_protected_limits_are_for_superusers(made) -> None:
 @pytest.mark.parametrize("is_protected", [False, True])
 async def test_a_topic_with_protected_limits_is_not_deleted_as_inactive(made, is_protected) -> None:
     async with (
-        made.broker("b1", access=access(protect_limits=is_protected)) as node,
+        made.broker("b1", access=access() if is_protected else AccessSettings()) as node,
         client(node, "root") as root,
         client(node, "boss") as boss,
     ):
@@ -103,19 +103,6 @@ async def test_a_topic_with_protected_limits_is_not_deleted_as_inactive(made, is
 
         left = await node.broker.catalog.sizes("shop", "idle")
         assert set(left) == (set(limited) if is_protected else set())
-
-
-async def test_limits_are_not_protected_by_default(made) -> None:
-    async with (
-        made.broker("b1", access=access()) as node,
-        client(node, "root") as root,
-        client(node, "boss") as boss,
-    ):
-        await prepare(node)
-        await root.admin.policies.set({"publish_rate_messages": 10}, namespace=SALES)
-
-        await boss.admin.policies.set({"max_producers_per_topic": -1}, namespace=SALES)
-        await boss.admin.namespaces.delete(SALES)
 
 
 @pytest.mark.parametrize("text", ["peer", "=shop", "peer=", "peer=shop/sales"])

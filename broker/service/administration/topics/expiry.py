@@ -201,7 +201,7 @@ class ExpiryScanner:
     async def _policies(self, name: TopicName) -> TopicPolicies:
         """Return the policies. A topic that only a superuser may delete never becomes inactive."""
         policies = await self._cached.policies(name)
-        is_guarded = policies.expires_topic and self._broker.settings.access.protect_limits
+        is_guarded = policies.expires_topic and self._broker.access.on
         if is_guarded and PROTECTED_POLICIES & await self._cached.own_policy_names(name):
             return replace(policies, inactive_topic_ms=KEPT)
         return policies

@@ -28,7 +28,7 @@ def _whole_group_roles(context: typer.Context, values: list[str] | None) -> list
 
 _LOGIN_OPTIONS: Final = (
     texts("superuser", "ROLE", "Role that has all permissions"),
-    texts("metrics-role", "ROLE", "Restrict /metrics to this role and superusers"),
+    texts("metrics-role", "ROLE", "Role that may read /metrics, besides superusers"),
     texts(
         "replication-role",
         "ROLE=TENANT",
@@ -107,13 +107,8 @@ ACCESS_OPTIONS: Final = (
         " enforced; can be repeated.",
     ),
     *_LOGIN_OPTIONS,
-    option(
-        "protect-limits",
-        bool,
-        False,
-        help="Allow only superusers to change max_* policies and backlog quotas, or to delete a"
-        " topic or namespace that has its own limits.",
-    ),
+    # It has no effect, but the command lines and files of earlier releases have it.
+    option("protect-limits", bool, False, hidden=True),
 )
 SECRETS_KEY: Final = text(
     "secrets-key",

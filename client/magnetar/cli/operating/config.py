@@ -70,7 +70,7 @@ def _as_started(context: typer.Context, process: str) -> Any:
 
 def _rows(context: Any, process: str, changes: list[str] | None) -> Iterator[dict[str, Any]]:
     for option in context.command.params:
-        if option.name in ("config", "changes", "help"):
+        if option.name in ("config", "changes", "help") or option.hidden:
             continue
         value, source = option.consume_value(context, {})
         context.set_parameter_source(option.name, source)

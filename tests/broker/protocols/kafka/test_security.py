@@ -8,7 +8,7 @@ import time
 import pytest
 
 from broker.protocols.kafka.errors import Code
-from broker.protocols.kafka.messages import cluster, groups, records, transactions
+from broker.protocols.kafka.messages import cluster, groups, records, topics, transactions
 from broker.settings import AuthenticationLimits
 from magnetar.entry.kafka import TRANSACTIONAL
 from tests.broker.access.guarded import KEY, access, client
@@ -252,3 +252,16 @@ async def test_a_batch_needs_the_permission_for_the_transaction_that_it_joins(no
 
     assert refused.error == Code.TRANSACTIONAL_ID_AUTHORIZATION_FAILED
     assert (stored.error, stored.base_offset) == (0, 0)
+
+
+async def test_segments_are_not_limits_that_need_a_superuser(node):
+    async with logged_in(node, "boss") as boss:
+        # Kafka Streams creates its repartition topics with `segment.bytes`.
+        configs = {"segment.bytes": "52428800", "segment.ms": "600000"}
+        assert not (await boss.create("repartition", configs=configs)).error
+        deleted = await boss.call(topics.DeleteTopicsRequest(names=["repartition"]), 5)
+        assert not deleted.topics[0].error
+
+        refused = await boss.create("large", configs={"max.message.bytes": "20000000"})
+        assert refused.error == Code.TOPIC_AUTHORIZATION_FAILED
+        assert "superusers" in refused.message

@@ -5,13 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from broker.access.rules import (
-    ISOLATION_POLICIES,
-    LIMIT_POLICIES,
-    RATE_POLICIES,
-    SET_LIMITS,
-    Resource,
-)
+from broker.access.rules import PROTECTED_POLICIES, SET_LIMITS, Resource
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
 from broker.service.administration.resources import policy_plans
@@ -67,8 +61,7 @@ async def _policies(call: Call) -> Values:
     level, effective = _level(call), await _effective(call)
     protected: frozenset[str] = frozenset()
     if not await call.may(SET_LIMITS, Resource()):
-        protected = RATE_POLICIES | ISOLATION_POLICIES
-        protected |= LIMIT_POLICIES if call.broker.settings.access.protect_limits else frozenset()
+        protected = PROTECTED_POLICIES
     wanted, rows = call.text("filter").casefold(), []
     for setting in SETTINGS:
         if wanted in f"{setting.name} {setting.doc} {setting.group}".casefold():
