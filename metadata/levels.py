@@ -175,6 +175,10 @@ RECIPIENTS: Final = 16
 """The format version from which a redriven message can be for one subscription only."""
 REPLICATED_DEAD_LETTERS: Final = 16
 """The format version from which a topic stores the acknowledgements that wait for a dead letter."""
+SEPARATE_USERS: Final = 16
+"""The format version from which users of a tenant and of the cluster with one name are separate."""
+ENDED_SESSIONS: Final = 16
+"""The format version from which brokers store the console's sessions that have ended."""
 LEVEL: Final = 16
 """The newest format version that this release can read."""
 

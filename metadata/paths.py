@@ -7,6 +7,7 @@
     /users/tenants/TENANT/BB/USER               a user of a tenant
     /access-keys/cluster/BB/HASH                which user of the cluster has an access key
     /access-keys/tenants/TENANT/BB/HASH         the same for a tenant
+    /ended-sessions/BB/HASH                     a role's sessions in the console that have ended
     /peers                                      this cluster's name, and its peers
     /policies/cluster                           policies of the whole cluster
     /policies/revoked-tokens                    the ids of revoked tokens
@@ -289,6 +290,11 @@ def access_key(tenant_name: str, name: str) -> str:
     """Return the path of an index entry. It is a hash, because a client may give a token here."""
     digest = hashlib.sha256(name.encode()).hexdigest()
     return f"{access_keys_of(tenant_name)}/{digest[:2]}/{digest[2:]}"
+
+
+def ended_sessions(role: str) -> str:
+    digest = hashlib.sha256(role.encode(errors="surrogatepass")).hexdigest()
+    return f"/ended-sessions/{digest[:2]}/{digest[2:]}"
 
 
 def operation(key: str) -> str:

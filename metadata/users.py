@@ -62,6 +62,8 @@ class UserRecord:
     unknown_fields: Mapping[str, Any] = field(default_factory=dict, repr=False, hash=False)
     tags: tuple[str, ...] | None = None
     """Those from RabbitMQ's management API or an import, or None. Access control ignores them."""
+    is_separate: bool = False
+    """False for a user that was created below the level `SEPARATE_USERS`."""
 
     def access_key(self, name: str) -> AccessKeyRecord | None:
         return next((one for one in self.access_keys if one.name == name), None)
@@ -69,6 +71,14 @@ class UserRecord:
     def verifiers(self, mechanism: str) -> tuple[Verifier, ...]:
         """Return the valid verifiers of a mechanism, the current one first."""
         return tuple(filter(None, (one.verifier(mechanism) for one in self.passwords)))
+
+
+def are_separate(of_tenant: UserRecord, of_cluster: UserRecord) -> bool:
+    """Return whether the rights of two users' common name are those of the cluster's user alone.
+
+    Earlier releases gave them to both, and an upgrade takes no right away.
+    """
+    return of_tenant.is_separate or of_cluster.is_separate
 
 
 def encode_user(record: UserRecord) -> bytes:
@@ -85,6 +95,7 @@ def encode_user(record: UserRecord) -> bytes:
             "passwords": passwords,
             **({"access_keys": keys} if keys else {}),
             **({} if record.tags is None else {"tags": [*record.tags]}),
+            **({"separate": True} if record.is_separate else {}),
         },
         record.unknown_fields,
     )
@@ -122,6 +133,7 @@ def decode_user(value: bytes) -> UserRecord:
         groups=reader.texts("groups"),
         passwords=tuple(map(_password, reader.items("passwords"))),
         access_keys=tuple(map(_access_key, reader.items("access_keys"))),
+        is_separate=reader.flag("separate"),
         unknown_fields=reader.rest(),
         tags=tags,
     )

@@ -25,6 +25,8 @@ Modules, in reading order:
 - `queue_names`: converts the names of queues and exchanges to those of topics
 - `grants`: caches permissions and revoked tokens for access control
 - `users`: changes and caches stored users
+- `user_rights`: ends a user's rights with the user, and keeps them from others of its name
+- `ended_sessions`: remembers who has signed out of the console
 - `passwords`: hashes their passwords
 - `secret_cipher`: encrypts the secrets of their access keys
 - `imported_hashes`: checks the password hashes of other systems

@@ -89,6 +89,11 @@ class AclIndex:
         allowed = [*product((ANY, *roles), hosts)]
         return CallerAcls(self, {"allow": allowed, "deny": [*allowed, *product(denied_as, hosts)]})
 
+    def allows_any(self, roles: Iterable[str]) -> bool:
+        """Return whether an ACL allows one of these roles something."""
+        names = {ANY, *roles}
+        return any(kind == "allow" and role in names for kind, _, _, role, _ in self._names)
+
     def find(self, key: tuple[str, str, str, str, str]) -> _Names | None:
         return self._names.get(key)
 

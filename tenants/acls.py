@@ -21,7 +21,15 @@ from tenants.acl_index import ANY, CLUSTER, CLUSTER_NAME, OPERATIONS, RESOURCE_T
 from tenants.administration import change_in_order, namespace_not_found
 from tenants.queue_names import EXCHANGE_PREFIX, topic_spelling, unescaped
 from tenants.roles import size_of, split_role
-from tenants.spellings import USER, Holder, holder_of, on_queue_topic, with_copies, without_copies
+from tenants.spellings import (
+    USER,
+    Holder,
+    check_holders,
+    holder_of,
+    on_queue_topic,
+    with_copies,
+    without_copies,
+)
 
 MAX_ACLS: Final = 2_000
 MAX_TOTAL_BYTES: Final = 256 << 10
@@ -71,6 +79,8 @@ class AclAdministration:
         tenant, _ = split_namespace(namespace)
         for one in acls:
             check_acl(one, tenant)
+        allowed = (holder_of(one) for one in acls if one.permission == "allow")
+        await check_holders(self._users, tenant, allowed)
         if self._level() < ACLS:
             raise NotSupported(
                 "cannot create ACLs during an upgrade, because older brokers would ignore them; try"
@@ -168,14 +178,21 @@ def check_acl(acl: Acl, tenant: str) -> None:
             ) from None
     if acl.permission == "deny" and (reason := _why_never_matched(acl, tenant)):
         raise InvalidArgument(f"the denial could never apply: {reason}")
+    if reason := _why_nobody(holder_of(acl), tenant):
+        raise InvalidArgument(f"the ACL could never apply: {reason}")
+
+
+def _why_nobody(holder: str, tenant: str) -> str:
+    if split_role(holder)[0] not in ("", tenant):
+        return f"{quoted(holder)} has no rights in the tenant {tenant}; use its own tenant"
+    if holder != ANY and holder.endswith(ANY):
+        return f"{quoted(holder)} has a wildcard; name a role or a group, or use User:* for all"
+    return ""
 
 
 def _why_never_matched(acl: Acl, tenant: str) -> str:
-    holder = holder_of(acl)
-    if split_role(holder)[0] not in ("", tenant):
-        return f"{quoted(holder)} has no rights in the tenant {tenant}; deny it in its own tenant"
-    if holder != ANY and holder.endswith(ANY):
-        return f"{quoted(holder)} has a wildcard; name a role or a group, or use User:* for all"
+    if reason := _why_nobody(holder_of(acl), tenant):
+        return reason
     if acl.operation not in (operations := DENIABLE[acl.resource_type]):
         return (
             f"no request needs {acl.operation} on a {acl.resource_type}; use one of"

@@ -64,7 +64,7 @@ from tenants.policies import (
     with_message_size_split,
 )
 from tenants.roles import check_roles
-from tenants.spellings import with_copies, without_copies
+from tenants.spellings import check_holders, with_copies, without_copies
 
 MAX_SHOWN: Final = 3
 """Maximum number of names in an error text."""
@@ -142,6 +142,7 @@ class TenantAdministration:
         """Create a tenant. Raises ResourceExists."""
         check_name(name, "tenant")
         check_roles(admin_roles)
+        await check_holders(UserRepository(self._store), name, admin_roles)
         record = TenantRecord(
             name,
             tuple(with_copies(name, admin_roles)),
@@ -190,6 +191,8 @@ class TenantAdministration:
         try:
             record, version = await self._tenants.get(name)
             check_roles(admin_roles or (), record.admin_roles)
+            added = (role for role in admin_roles or () if role not in record.admin_roles)
+            await check_holders(UserRepository(self._store), name, added)
             changed = replace(
                 record,
                 admin_roles=record.admin_roles

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -12,6 +12,7 @@ from metadata.revoked_tokens import RevokedTokenRepository
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, PolicyRepository, TenantRepository
 from tenants.acl_index import AclIndex
+from tenants.ended_sessions import EndedSessions
 from tenants.record_cache import RecordCache
 
 MAX_CACHED: Final = 50_000
@@ -39,6 +40,7 @@ class GrantCache:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self._tokens = RevokedTokenRepository(store)
+        self.ended_sessions = EndedSessions(store)
         self._revoked: RecordCache[Mapping[str, int]] = RecordCache(1)
         self._administrators: RecordCache[tuple[str, ...]] = RecordCache(MAX_CACHED)
         self._grants: RecordCache[NamespacePermissions] = RecordCache(MAX_CACHED)
@@ -84,6 +86,17 @@ class GrantCache:
             lambda callback: self._namespaces.watch(tenant, name, callback),
         )
 
+    async def namespaces_naming(self, tenant: str, roles: Set[str], most: int) -> list[str]:
+        """Return those of a tenant's first `most` namespaces in which a role has a right."""
+        found = []
+        with suppress(NotFound):
+            for name in (await self._namespaces.list(tenant))[:most]:
+                held = await self.permissions(tenant, name)
+                named = {*held.patterns, *(grant.role for grant in held.grants)}
+                if roles & named or (held.acls and held.acls.allows_any(roles)):
+                    found.append(f"{tenant}/{name}")
+        return found
+
     async def policy_names(self, tenant: str, namespace: str, topic: str = "") -> set[str]:
         """Return the names of the policies set on a topic, bypassing the cache.
 
@@ -111,3 +124,4 @@ class GrantCache:
         self._administrators.stop()
         self._grants.stop()
         self._revoked.stop()
+        self.ended_sessions.stop()

@@ -21,7 +21,7 @@ from metadata.users import UserRepository
 from tenants.acls import split_namespace
 from tenants.administration import change_in_order, namespace_not_found
 from tenants.roles import check_roles, size_of
-from tenants.spellings import Holder, plain_name, with_copies, without_copies
+from tenants.spellings import Holder, check_holders, plain_name, with_copies, without_copies
 
 KINDS: Final = ("configure", "write", "read")
 CONFIGURE, WRITE, READ = KINDS
@@ -118,6 +118,7 @@ class PatternAdministration:
                 " ignore them; try again ten minutes after all brokers were upgraded"
             )
         tenant, _ = split_namespace(namespace)
+        await check_holders(self._users, tenant, (one.role for one in permissions))
         names: dict[str, set[str]] = {}
         for held in await self.stored(namespace):
             names.setdefault(plain_name(tenant, held.role), set()).add(held.role)

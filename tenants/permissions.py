@@ -14,7 +14,13 @@ from metadata.tenants import Grant, NamespaceRepository, TenantRepository
 from metadata.users import UserRepository
 from tenants.administration import change_in_order, namespace_not_found, tenant_not_found
 from tenants.roles import check_roles, size_of
-from tenants.spellings import Holder, queue_topic_spelling, with_copies, without_copies
+from tenants.spellings import (
+    Holder,
+    check_holders,
+    queue_topic_spelling,
+    with_copies,
+    without_copies,
+)
 
 ADMIN: Final = "admin"
 ACTIONS: Final = ("produce", "consume")
@@ -61,6 +67,7 @@ class PermissionAdministration:
             subscription_prefix=subscription_prefix,
         )
         if tenant:
+            await check_holders(self._users, tenant, [role])
             return await self._change_tenant(
                 tenant, lambda roles: (*roles, *with_copies(tenant, [role]))
             )
@@ -163,6 +170,7 @@ class PermissionAdministration:
     ) -> tuple[Permission, ...]:
         """Add grants, and remove those that `to_remove` selects among the stored ones."""
         tenant, _, name = namespace.partition("/")
+        await check_holders(self._users, tenant, (one.role for one in granted))
         added = {
             (grant.role, grant.topic): grant for grant in (*with_copies(tenant, granted), *granted)
         }

@@ -15,8 +15,9 @@ from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.errors import InvalidArgument, InvalidFrame, NotFound
 from magnetar.mqtt_filters import split_grant_topic
+from magnetar.topic import check_name
 from metadata.tenants import Grant
-from metadata.users import UserRepository
+from metadata.users import UserRepository, are_separate
 from tenants.queue_names import topic_spelling
 from tenants.roles import is_user_name, split_role, tenant_role
 
@@ -149,6 +150,39 @@ class Holder:
                 f"{quoted(self.given)} has this permission as {quoted(self.plain)}, which is also"
                 f" the name of a user or role of the cluster; remove it from {quoted(self.plain)}"
             )
+
+
+async def check_holders(users: UserRepository, tenant: str, names: Iterable[str]) -> None:
+    """Refuse to give a right in a tenant to a user of another, for whom it has no effect."""
+    for name in dict.fromkeys(names):
+        home = split_role(name)[0] or await _home_of_login(users, tenant, name)
+        if home not in ("", tenant):
+            raise InvalidArgument(
+                f"{quoted(name)} belongs to the tenant {home}, and can have no rights in {tenant};"
+                f" name a user of {tenant} or of the cluster"
+            )
+
+
+async def _home_of_login(users: UserRepository, tenant: str, name: str) -> str:
+    """Return the other tenant whose stored user has this login name, or "" for a token's role."""
+    home, slash, _ = name.partition("/")
+    if not slash or home == tenant:
+        return ""
+    try:
+        check_name(home, "tenant")
+    except InvalidArgument:
+        return ""
+    return home if await user_exists(users, home, plain_name(home, name)) else ""
+
+
+async def is_name_taken(users: UserRepository, tenant: str, name: str) -> bool:
+    """Return whether a plain name means only the cluster's user, even if the tenant gets one."""
+    if not await user_exists(users, "", name):
+        return False
+    try:
+        return are_separate((await users.get(tenant, name))[0], (await users.get("", name))[0])
+    except (NotFound, InvalidFrame):
+        return True
 
 
 async def user_exists(users: UserRepository, tenant: str, name: str) -> bool:

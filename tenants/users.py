@@ -28,10 +28,17 @@ from magnetar.errors import (
 )
 from magnetar.topic import check_name
 from metadata import paths
-from metadata.levels import ACCESS_KEYS, STORED_USERS
+from metadata.levels import ACCESS_KEYS, SEPARATE_USERS, STORED_USERS
 from metadata.store import MetadataStore, child_names
 from metadata.tenants import TenantRepository
-from metadata.users import AccessKeyRecord, Password, UserRecord, UserRepository, Verifier
+from metadata.users import (
+    AccessKeyRecord,
+    Password,
+    UserRecord,
+    UserRepository,
+    Verifier,
+    are_separate,
+)
 from tenants.administration import change_in_order, tenant_not_found
 from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.labels import check_tags
@@ -39,7 +46,9 @@ from tenants.passwords import check_password, check_verifier, derive_password
 from tenants.record_cache import RecordCache
 from tenants.roles import MAX_NAME_BYTES, TENANT_PREFIX, check_roles, is_name, is_user_name
 from tenants.secret_cipher import SecretCipher
+from tenants.spellings import user_exists
 from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
+from tenants.user_rights import UserRights
 
 MAX_GROUPS: Final = 16
 """With `MAX_NAME_BYTES`, this bounds the header in which brokers forward a caller's roles."""
@@ -140,6 +149,7 @@ class UserAdministration:
         self._level = level
         self._users = UserRepository(store)
         self._tenants = TenantRepository(store)
+        self._rights = UserRights(store)
 
     async def create(
         self,
@@ -189,11 +199,13 @@ class UserAdministration:
         return await self._users.list(tenant)
 
     async def delete(self, tenant: str, name: str) -> None:
+        """Delete a user and its rights. The user goes last, so that no right outlives it."""
         await self._check_tenant(tenant)
         keys: tuple[AccessKeyRecord, ...] = ()
         try:
             with suppress(InvalidFrame):  # a damaged user can still be deleted
                 keys = (await self._users.get(tenant, user_name(name)))[0].access_keys
+            await self._rights.remove(tenant, user_name(name))
             await self._users.delete(tenant, user_name(name))
         except NotFound:
             raise _user_not_found(tenant, name) from None
@@ -278,7 +290,7 @@ class UserAdministration:
     async def delete_verifier(self, tenant: str, name: str, mechanism: str) -> UserRecord:
         """Remove one mechanism's verifiers. Raises ResourceNotFound if there are none.
 
-        A user without any password keeps its groups, and cannot log in.
+        A user without any password keeps its groups and rights, as it keeps its ACLs in Kafka.
         """
 
         async def change(record: UserRecord) -> UserRecord:
@@ -406,6 +418,9 @@ class UserAdministration:
                 " logins; try again ten minutes after all brokers were upgraded"
             )
         limit = (await self._check_tenant(record.tenant)).max_users
+        record = replace(record, is_separate=self._level() >= SEPARATE_USERS)
+        if not await user_exists(self._users, record.tenant, record.name):
+            await self._separate(record)
 
         async def put() -> None:
             if limit:
@@ -427,6 +442,22 @@ class UserAdministration:
                 await self._users.delete(record.tenant, record.name)
             raise
         return record
+
+    async def _separate(self, new: UserRecord) -> None:
+        """Keep a new user from getting the rights of another user that has its name."""
+        if new.is_separate:
+            if not new.tenant:
+                await self._rights.free_plain_name(new.name)
+        elif (
+            await user_exists(self._users, "", new.name)
+            if new.tenant
+            else await self._rights.tenants_with_user(new.name)
+        ):
+            raise NotSupported(
+                f"cannot create a second user {quoted(new.name)} during an upgrade, because older"
+                " brokers would give it the rights of the first; choose another name, or try again"
+                " ten minutes after all brokers were upgraded"
+            )
 
     async def _check_room(self, new: UserRecord, limit: int) -> None:
         """Raise InvalidArgument if the tenant is at its limit, unless the user already exists."""
@@ -527,6 +558,16 @@ class UserCache:
             return None
         (record,) = await self._records.get(key, read, partial(self._users.watch, tenant, name))
         return record
+
+    async def is_name_taken(self, tenant: str, name: str) -> bool:
+        """Return whether the plain name of a tenant's user means only the cluster's user."""
+        try:
+            if not is_user_name(name) or (of_cluster := await self.get("", name)) is None:
+                return False
+            own = await self.get(tenant, name)
+        except InvalidFrame:  # the user still has the rights of its own role
+            return True
+        return of_cluster.is_separate if own is None else are_separate(own, of_cluster)
 
     async def access_key(self, tenant: str, name: str) -> tuple[UserRecord, AccessKeyRecord] | None:
         """Return an access key of a tenant or of the cluster, with its user."""

@@ -29,6 +29,7 @@ from metadata.cluster import ClusterKeys
 from metadata.tenants import Grant
 from metadata.users import UserRecord, Verifier
 from tenants.acl_index import CREATE, DESCRIBE, TOPIC, AclIndex, CallerAcls
+from tenants.ended_sessions import Session
 from tenants.grants import GrantCache, NamespacePermissions
 from tenants.roles import split_role
 from tenants.users import UserCache
@@ -169,6 +170,33 @@ class AccessControl:
         if not principal.tenant or self._users is None:
             return ""
         return "" if await self._users.get("", principal.name) else principal.name
+
+    async def is_name_taken(self, tenant: str, name: str) -> bool:
+        """Return whether the plain name of a tenant's user means only the cluster's user."""
+        return self._users is not None and await self._users.is_name_taken(tenant, name)
+
+    async def _with_own_names(self, principal: Principal) -> Principal:
+        tenant, name = split_role(principal.role)
+        if tenant and await self.is_name_taken(tenant, name):
+            return replace(principal, is_name_taken=True)
+        return principal
+
+    async def end_session(self, principal: Principal, session: Session) -> None:
+        """Make all brokers refuse the cookies of a session in the console."""
+        if self._grants_cache is not None and principal.role:
+            now_s = self._clock.wall_ms() // 1000
+            await self._grants_cache.ended_sessions.end(principal.role, session, now_s)
+
+    async def in_session(self, principal: Principal, session: Session) -> Principal:
+        """Return the principal, or one without a role if it has signed out of this session."""
+        cache = self._grants_cache
+        if (
+            cache
+            and principal.role
+            and await cache.ended_sessions.has_ended(principal.role, session)
+        ):
+            return Principal(principal.peer, problem="the session has ended; sign in again")
+        return principal
 
     async def has_tenant_users(self) -> bool:
         """Return whether a user name can depend on the tenant. False if that cannot be read."""
@@ -354,6 +382,9 @@ class AccessControl:
         logins = index.denied_logins.get(principal.role, set())
         if logins and not await self._is_meant_by_login(principal, tenant):
             logins = set()
+        principal = await self._with_own_names(principal)
+        if principal.is_name_taken and principal.tenant == tenant:
+            logins = {*logins, principal.name}  # a denial of the plain name holds for both users
         return index.of(principal.names_in(tenant), principal.host, denied_as=logins)
 
     async def _is_meant_by_login(self, principal: Principal, tenant: str) -> bool:
@@ -369,8 +400,15 @@ class AccessControl:
         if self._grants_cache is None:
             return []
         grants = await self._grants_cache.of_namespace(resource.tenant, resource.namespace)
-        roles = principal.names_in(resource.tenant)
+        roles = (await self._with_own_names(principal)).names_in(resource.tenant)
         return sorted({one.topic for one in grants if one.topic and one.role in roles})
+
+    async def granted_namespaces(self, principal: Principal, tenant: str, most: int) -> list[str]:
+        """Return those of a tenant's first `most` namespaces in which the caller has a right."""
+        roles = (await self._with_own_names(principal)).names_in(tenant)
+        if self._grants_cache is None or not roles:
+            return []
+        return await self._grants_cache.namespaces_naming(tenant, roles, most)
 
     async def decide(self, principal: Principal, operation: str, resource: Resource) -> Decision:
         """Return what allows an operation, or the error that refuses it. Requires `on`."""
@@ -435,6 +473,7 @@ class AccessControl:
     ) -> Decision:
         """Try ACLs that deny, the provider, administrators, grants, other ACLs, then patterns."""
         assert self._grants_cache is not None
+        principal = await self._with_own_names(principal)
         role = principal.role
         roles = principal.names_in(resource.tenant)
         permissions = _NO_PERMISSIONS
@@ -476,7 +515,8 @@ class AccessControl:
         if patterns and (wanted := await self._required_pattern(operation, resource)):
             return pattern_rules.decide(role, wanted, patterns, resource)
 
-        refusal = _missing(role, need, operation, resource, permissions.grants)
+        own = [grant for grant in permissions.grants if grant.role in roles]
+        refusal = _missing(role, need, operation, resource, own)
         return _with_acl_remedy(refusal, principal, missing, resource, has_acls=acls is not None)
 
     async def _required_pattern(
@@ -580,7 +620,8 @@ def _with_acl_remedy(
         return refusal
     if resource.topic and not has_acls:  # A grant can be limited to a topic too.
         return refusal
-    by_acl = acl_rules.allowing_command(principal.name, missing, resource)
+    name = principal.role if principal.is_name_taken else principal.name
+    by_acl = acl_rules.allowing_command(name, missing, resource)
     by_grant = str(refusal).removeprefix(f"{refusal.problem}; ")
     commands = (by_acl, *refusal.commands) if has_acls else (*refusal.commands, by_acl)
     return NotPermitted.with_remedy(

@@ -156,6 +156,8 @@ class Principal:
     """The `client` at the broker that forwarded the request."""
     claimed: tuple[str, str] = field(default=("", ""), compare=False, repr=False)
     """The tenant and the user name that a failed login gave. They prove nothing."""
+    is_name_taken: bool = field(default=False, compare=False, repr=False)
+    """Whether `name` means a user of the cluster instead. Access control sets it per decision."""
 
     @property
     def client(self) -> ClientInfo | None:
@@ -191,8 +193,8 @@ class Principal:
     def names_in(self, tenant: str) -> set[str]:
         """Return the names by which a tenant's grants match the caller. "" means the cluster.
 
-        A role that is confined to the tenant matches with and without its prefix. One that is
-        confined to another tenant never matches.
+        A role that is confined to the tenant matches with and without its prefix, unless its name
+        is taken. One that is confined to another tenant never matches.
         """
         if self.tenant not in ("", tenant):
             return set()
@@ -201,6 +203,8 @@ class Principal:
             home, name = split_role(role)
             if home in ("", tenant):
                 names.update((role, name))
+        if self.is_name_taken and self.role not in self.groups:
+            names.discard(self.name)
         return names
 
     def has_roles_of(self, other: Principal) -> bool:

@@ -26,6 +26,11 @@ from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
 from metadata.cluster import ClusterRecord, decode_cluster, encode_cluster
 from metadata.compaction import CompactedRun, Compaction, OwedRuns
 from metadata.embedded.store import EmbeddedStore
+from metadata.ended_sessions import (
+    EndedSessionsRecord,
+    decode_ended_sessions,
+    encode_ended_sessions,
+)
 from metadata.events import History, Server
 from metadata.events import decode_history as decode_events
 from metadata.events import encode_history as encode_events
@@ -265,6 +270,11 @@ RECORDS: dict[str, tuple[Any, Encode, Decode]] = {
     "user_with_access_key": (
         UserRecord("shop", "app", access_keys=(AccessKeyRecord("AK1", "5f", "0a", b"secret"),)),
         encode_user, decode_user,
+    ),
+    "user_separate": (UserRecord("shop", "app", is_separate=True), encode_user, decode_user),
+    "ended_sessions": (
+        EndedSessionsRecord({"5f" * 16: 1_700_000_100}, 1_700_000_000), encode_ended_sessions,
+        decode_ended_sessions,
     ),
     "revoked_tokens": (
         RevokedTokensRecord({"5f" * 16: 1_700_000_000_000}), encode_revoked_tokens,

@@ -157,8 +157,6 @@ async def test_a_grant_has_either_spelling_of_a_queue(shop):
 @pytest.mark.parametrize(
     "fields",
     [
-        {"principal": "User:tenant:bank/alice"},
-        {"principal": "User:intern-*"},
         {"name": "orders-partition-0"},
         {"name": "x" * 256},
         {"resource_type": "group", "operation": "write"},
@@ -169,6 +167,13 @@ def test_a_denial_that_can_never_match_is_refused(fields):
     check_acl(acl, "shop")
     with pytest.raises(InvalidArgument, match="could never apply"):
         check_acl(replace(acl, permission="deny"), "shop")
+
+
+@pytest.mark.parametrize("principal", ["User:tenant:bank/alice", "User:intern-*"])
+@pytest.mark.parametrize("permission", ["allow", "deny"])
+def test_an_acl_for_nobody_is_refused(principal, permission):
+    with pytest.raises(InvalidArgument, match="could never apply"):
+        check_acl(replace(EVERYBODY, principal=principal, permission=permission), "shop")
 
 
 def test_a_lone_surrogate_is_refused():

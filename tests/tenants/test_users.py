@@ -30,7 +30,7 @@ async def session() -> AsyncIterator[EmbeddedSession]:
 
 @pytest.fixture
 def users(session) -> UserAdministration:
-    return UserAdministration(session, lambda: STORED_USERS)
+    return UserAdministration(session, lambda: LEVEL)
 
 
 def test_the_verifier_of_the_example_in_rfc_7677() -> None:

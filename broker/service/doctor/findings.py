@@ -52,6 +52,7 @@ class Code(StrEnum):
     BROKER_DOWN = auto()
     PROTOCOL_MISSING = auto()
     PERMISSION_INACTIVE = auto()
+    PERMISSION_SHARED = auto()
     ACCESS_REFUSED = auto()
     DEAD_LETTERS_BLOCKED = auto()
     DEAD_LETTERS_LOST = auto()

@@ -1,4 +1,4 @@
-"""Describes the permissions that do not apply to the user or the queue that they name."""
+"""Describes the permissions that miss the user or the queue that they name, or reach two users."""
 
 from __future__ import annotations
 
@@ -23,6 +23,34 @@ def inactive(
         _command(place, with_holder(entry, role)),
         subject=Subject("tenant", "", place.partition("/")[0]),
     )
+
+
+def shared(place: str, entry: Entry) -> Finding:
+    """Return the finding for a right that the cluster's user and a tenant's have by one name."""
+    tenant, name = place.partition("/")[0], holder_of(entry)
+    return Finding(
+        WARNING,
+        Code.PERMISSION_SHARED,
+        f"the users {quoted(name)} and {quoted(f'{tenant}/{name}')} share {_in_words(entry)} in"
+        f" {place}",
+        "an earlier release created both, so a permission for the plain name applies to both",
+        "delete the user that should not have it, create that user again, and give it its own"
+        " permissions",
+        magnetar("admin access permissions-of", f"{tenant}/{name}", tenant=tenant),
+        subject=Subject("tenant", "", tenant),
+    )
+
+
+def _in_words(entry: Entry) -> str:
+    if isinstance(entry, str):
+        return "the role of administrator"
+    if isinstance(entry, Grant):
+        topic = f" on {quoted(entry.topic.rpartition('/')[2])}" * bool(entry.topic)
+        return f"the grant to {' and '.join(entry.actions)}{topic}"
+    if isinstance(entry, Acl):
+        kind = entry.resource_type.replace("_", " ")
+        return f"the ACL that allows {entry.operation} on the {kind} {quoted(entry.name)}"
+    return "a pattern permission"
 
 
 def _command(place: str, entry: Entry) -> str:

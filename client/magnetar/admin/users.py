@@ -200,7 +200,9 @@ class Users:
         return await self._call("SetUserGroups", request)
 
     async def delete(self, name: str, *, tenant: str) -> None:
-        """Delete a user, and disconnect its clients. The grants for its name remain.
+        """Delete a user and its permissions, and disconnect its clients.
+
+        ACLs that deny the user stay. Replicated namespaces lose its permissions at all sites.
 
         Args:
             name: The user's name, without its tenant.

@@ -17,6 +17,7 @@ from magnetar import InitialPosition
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
 from magnetar.wire import admin_pb2 as pb
+from metadata.tenants import TenantRecord, TenantRepository
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, client, get, prepare
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
@@ -248,7 +249,8 @@ async def test_a_tenants_role_has_no_rights_outside_its_tenant(made) -> None:
         client(node, "root") as root,
         client(node, confined) as user,
     ):
-        await root.admin.tenants.create("bank", admin_roles=["root", confined])
+        of_earlier_release = TenantRecord("bank", ("root", confined))
+        await TenantRepository(made.store.open_session()).create(of_earlier_release)
         await root.admin.tenants.create("shop", admin_roles=["root"])
 
         assert not await user.admin.namespaces.list("shop")

@@ -58,6 +58,7 @@ from broker.protocols.http.statuses import status_of
 from broker.service.administration.requests import AdministrationApi, AuditEntry
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, Unauthorized
 from metadata.cluster import ClusterKeys
+from metadata.levels import ENDED_SESSIONS
 
 _SUBJECTS: Final = (
     cluster_pages,
@@ -158,6 +159,8 @@ class _Request:
             self._principal = await principal_of(
                 self._broker.access, self._request, self._session.authorization
             )
+            if (session := self._session.current) is not None:
+                self._principal = await self._broker.access.in_session(self._principal, session)
             with suppress(LoginOutdated):  # it can still sign in
                 self._is_superuser = await self._broker.access.allows(
                     self._principal, "policies.get", Resource()
@@ -242,8 +245,7 @@ class _Request:
         if name == SIGN_IN:
             return await self._sign_in(form)
         if name == SIGN_OUT:
-            self._session.sign_out()
-            return self._redirect(SIGN_IN)
+            return await self._sign_out()
         action, is_confirmed = ACTIONS[name], "confirmed" in form
         form = _fields(form["confirmed"]) if is_confirmed else form
         resource = await self._resource(action)
@@ -295,6 +297,13 @@ class _Request:
         self._session.sign_in(header)
         page, _, query = self._query.get("next", "").partition("?")
         return self._redirect(url(page, **_fields(query)) if page in PAGES else url(""))
+
+    async def _sign_out(self) -> web.Response:
+        self._session.sign_out()
+        session = self._session.current
+        if session is not None and self._broker.format_level() >= ENDED_SESSIONS:
+            await self._broker.access.end_session(self._principal, session)
+        return self._redirect(SIGN_IN)
 
     def _redirect(self, target: str) -> web.Response:
         if self._is_from_script:

@@ -1,14 +1,14 @@
-"""The console's cookies. A broker keeps no session, so any broker can serve any request.
+"""The console's cookies. A broker stores no open session, so any broker can serve any request.
 
 The session cookie holds the user's `Authorization` header, encrypted with a key that is derived
 from the cluster key. Each request is authenticated with that header again, so a revoked token or a
-changed password ends the session.
+changed password ends the session. So does signing out, which `tenants.ended_sessions` records.
 """
 
 from __future__ import annotations
 
 import hmac
-from base64 import urlsafe_b64encode
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from contextlib import suppress
 from typing import Final
 
@@ -18,8 +18,8 @@ from cryptography.fernet import Fernet, InvalidToken
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
 from metadata.cluster import ClusterKeys
+from tenants.ended_sessions import SESSION_S, Session
 
-SESSION_S: Final = 12 * 3_600
 NOTICE_S: Final = 60
 COOKIE_CHARACTERS: Final = 3_800
 """Browsers drop a cookie above 4,096 bytes, so a long token is split over several."""
@@ -45,8 +45,19 @@ class SessionCookies:
     @property
     def authorization(self) -> str:
         """The header with which the user has signed in, or "" if there is no valid session."""
-        sealed = "".join(self._get(f"session-{number}") for number in range(MAX_COOKIES))
-        return self._open("session", sealed, SESSION_S)
+        return self._open("session", self._sealed_session(), SESSION_S)
+
+    @property
+    def current(self) -> Session | None:
+        """The session of `authorization`, if there is one."""
+        if not self.authorization:
+            return None
+        # Several texts decode to one Fernet token, so the id is its signature and not the text.
+        token = urlsafe_b64decode(_padded(self._sealed_session()))
+        return Session(token[-16:].hex(), int.from_bytes(token[1:9]))
+
+    def _sealed_session(self) -> str:
+        return "".join(self._get(f"session-{number}") for number in range(MAX_COOKIES))
 
     def sign_in(self, authorization: str) -> None:
         """Start a session. Raises InvalidArgument if the credentials do not fit into cookies."""
@@ -123,9 +134,12 @@ class SessionCookies:
         for key in self._keys.accepted if sealed and sealed.isascii() else ():
             with suppress(InvalidToken):
                 cipher = _cipher(key, purpose)
-                padded = sealed + "=" * (-len(sealed) % 4)
-                return cipher.decrypt_at_time(padded, lifetime_s, now_s).decode()
+                return cipher.decrypt_at_time(_padded(sealed), lifetime_s, now_s).decode()
         return ""
+
+
+def _padded(sealed: str) -> str:
+    return sealed + "=" * (-len(sealed) % 4)
 
 
 def _derived(cluster_key: bytes, purpose: str) -> bytes:

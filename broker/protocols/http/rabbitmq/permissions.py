@@ -25,7 +25,8 @@ async def _role(call: Call, namespace: str) -> str:
     given = call.path["user"]
     name = given.removeprefix(f"{tenant}/")
     if "/" in name or len(await call.broker.access.find_users(name, tenant)) > 1:
-        return given  # the plain name would also be that of the cluster's user
+        is_taken = "/" not in name and await call.broker.access.is_name_taken(tenant, name)
+        return f"{tenant}/{name}" if is_taken else given  # the cluster's user has the plain name
     return name
 
 

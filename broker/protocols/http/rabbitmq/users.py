@@ -42,22 +42,22 @@ def on_user(path: Path, principal: Principal) -> Resource:
     return Resource(user_of(path, principal)[0])
 
 
-def _roles(tenant: str, name: str) -> tuple[str, str]:
+async def _roles(call: Call, tenant: str, name: str) -> tuple[str, ...]:
     """The plain name is first, since a removal from the role is refused while only that has it."""
-    return name, tenant_role(tenant, name)
+    role = tenant_role(tenant, name)
+    return (role,) if await call.broker.access.is_name_taken(tenant, name) else (name, role)
 
 
 async def _administrators(call: Call, tenant: str) -> set[str]:
     return {*await call.api.tenants.administrators(tenant)}
 
 
-def _described(call: Call, user: UserRecord, administrators: set[str]) -> Json:
+async def _described(call: Call, user: UserRecord, administrators: set[str]) -> Json:
     tenant, name = user.tenant, user.name
+    roles = await _roles(call, tenant, name)
     return {
         "name": name if tenant == _home(call.principal) else f"{tenant}/{name}",
-        "tags": shown_tags(
-            user, is_administrator=not administrators.isdisjoint(_roles(tenant, name))
-        ),
+        "tags": shown_tags(user, is_administrator=not administrators.isdisjoint(roles)),
         "limits": {},
     }
 
@@ -77,32 +77,31 @@ async def _list(call: Call) -> object:
                 for name in await call.api.users.list(tenant):
                     with suppress(ResourceNotFound):
                         user = await call.api.users.get(tenant, name)
-                        found.append(_described(call, user, administrators))
+                        found.append(await _described(call, user, administrators))
     return listed(call, found)
 
 
 async def _get(call: Call) -> Json:
     user = await call.api.users.get(*user_of(call.path, call.principal))
-    return _described(call, user, await _administrators(call, user.tenant))
+    return await _described(call, user, await _administrators(call, user.tenant))
 
 
 async def _set_monitoring(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
     """Add or remove the empty patterns with which a user reads a namespace's queues."""
-    patterns, empty = call.api.pattern_permissions, PatternPermission(name)
+    roles = await _roles(call, tenant, name)
+    patterns, empty = call.api.pattern_permissions, PatternPermission(roles[0])
     for namespace in await call.api.tenants.list_namespaces(tenant):
         with suppress(ResourceNotFound):  # it was deleted meanwhile
-            held = [
-                one for one in await patterns.stored(namespace) if one.role in _roles(tenant, name)
-            ]
+            held = [one for one in await patterns.stored(namespace) if one.role in roles]
             if wanted and not held:
                 await patterns.set(namespace, empty)
             elif not wanted and held == [empty]:
-                await patterns.delete(namespace, name)
+                await patterns.delete(namespace, empty.role)
 
 
 async def _set_administrator(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
     administrators = await _administrators(call, tenant)
-    held = [role for role in _roles(tenant, name) if role in administrators]
+    held = [role for role in await _roles(call, tenant, name) if role in administrators]
     if wanted and not held:
         await call.api.permissions.grant(tenant_role(tenant, name), ["admin"], tenant=tenant)
     for role in () if wanted else held:
@@ -135,14 +134,8 @@ async def _put(call: Call) -> Reply:
 
 
 async def _delete(call: Call) -> None:
-    """As in RabbitMQ, a later user of the same name starts without tags and permissions."""
     tenant, name = user_of(call.path, call.principal)
-    await call.api.users.get(tenant, name)
     await call.broker.access.check(call.principal, "permissions.set", Resource(tenant))
-    for namespace in await call.api.tenants.list_namespaces(tenant):
-        for role in _roles(tenant, name):
-            await call.api.pattern_permissions.delete(namespace, role)
-    await _set_administrator(call, tenant, name, wanted=False)
     await call.api.users.delete(tenant, name)
 
 

@@ -58,9 +58,18 @@ class Roles:
             for name in names
         }
         counts = Counter(dict.fromkeys(stored if tenant else stored | self._access.superusers, 0))
-        for one in held:  # a plain name means both the tenant's user and the cluster's role
-            own = tenant_role(one.place.partition("/")[0], one.holder)
-            counts.update({own, one.holder} & stored or {one.holder} - {ANY})
+        holders = {(one.place, one.holder) for one in held}
+        for one in held:
+            home = one.place.partition("/")[0]
+            role = role_spelling(home, one.holder)
+            if role != one.holder and (role in stored or (one.place, role) in holders):
+                counts[role] += _is_denial(one)  # a right is counted by its copy
+                continue
+            named = {own := tenant_role(home, one.holder), one.holder} & stored
+            is_users_right = own in named and not _is_denial(one)
+            if is_users_right and await self._access.is_name_taken(home, one.holder):
+                named.remove(own)
+            counts.update(named or {one.holder} - {ANY})
         rows = [RoleSummary(role, role in stored, permissions=n) for role, n in counts.items()]
         found, info = COLUMNS.page_of(rows, page)
 
@@ -102,7 +111,10 @@ class Roles:
             record = await self._stored("", name) or await self._stored(tenant, name)
         elif tenant in ("", home):
             record = await self._stored(home, name)
-        return _principal(user, record), record
+        principal = _principal(user, record)
+        if principal.tenant and await self._access.is_name_taken(principal.tenant, principal.name):
+            principal = replace(principal, is_name_taken=True)
+        return principal, record
 
     async def _stored(self, tenant: str, name: str) -> UserRecord | None:
         with suppress(InvalidArgument, InvalidFrame, NotFound):
@@ -147,11 +159,17 @@ def holders_of(
         tenant = one.place.partition("/")[0]
         names = principal.names_in(tenant)
         holder = one.holder
-        if holder not in names and one.acl is not None and one.acl.permission == "deny":
+        if names and _is_denial(one):
+            names.add(principal.name)
+        if holder not in names and _is_denial(one):
             holder = role_spelling(tenant, holder)
         if holder in names or (names and one.acl is not None and holder == ANY):
             found.append(replace(one, direct=holder in (principal.role, principal.name)))
     return tuple(found)
+
+
+def _is_denial(held: HeldPermission) -> bool:
+    return held.acl is not None and held.acl.permission == "deny"
 
 
 def _principal(role: str, record: UserRecord | None) -> Principal:

@@ -25,9 +25,10 @@ from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
 from magnetar.admin.definitions import OWN_HASH, RABBITMQ_HASH
 from magnetar.errors import InvalidArgument, ResourceNotFound
-from metadata.users import UserRecord
+from metadata.users import UserRecord, UserRepository
 from tenants.exported_hashes import exported_hash
 from tenants.roles import split_role
+from tenants.spellings import is_name_taken, user_exists
 
 FORMAT_VERSION: Final = "4.2.5"
 """The release of RabbitMQ whose format this is."""
@@ -64,6 +65,8 @@ class DefinitionsExporter:
             permissions = await self._services.patterns.stored(name)
             tenant = name.partition("/")[0]
             for one in permissions:
+                if await self._is_of_namesake(tenant, one.role):
+                    continue
                 home, role = split_role(one.role)
                 named = {"user": role} if home == tenant else {}
                 document["permissions"].append(permission_fields(name, one) | named)
@@ -75,6 +78,11 @@ class DefinitionsExporter:
         tenants = sorted({one.partition("/")[0] for one in names})
         document["users"] = await self._users(tenants, {x["user"] for x in document["permissions"]})
         return document
+
+    async def _is_of_namesake(self, tenant: str, role: str) -> bool:
+        """Return whether the file would give the tenant's user a right of the cluster's user."""
+        users = UserRepository(self._services.store)
+        return await is_name_taken(users, tenant, role) and await user_exists(users, tenant, role)
 
     async def _administered(self) -> list[str]:
         caller, tenants, found = require_principal(), self._services.tenants, list[str]()
@@ -137,7 +145,8 @@ class DefinitionsExporter:
         administrators = []
         for tenant in tenants:
             await self._access.check(caller, "users.list", Resource(tenant))
-            roles = map(split_role, await services.tenants.administrators(tenant))
+            held = await services.tenants.administrators(tenant)
+            roles = [split_role(x) for x in held if not await self._is_of_namesake(tenant, x)]
             administrators.append({name for home, name in roles if home in ("", tenant)})
             for name in await services.users.list(tenant):
                 record = await services.users.get(tenant, name)

@@ -37,12 +37,13 @@ from magnetar.errors import (
 )
 from magnetar.runtime.clock import yield_to_loop
 from metadata.tenants import TenantRepository
+from metadata.users import UserRepository
 from serverlib.in_turns import in_turns
 from tenants.exported_hashes import exported_hash, passwords_of
 from tenants.pattern_permissions import KINDS, merged
 from tenants.permissions import ADMIN
 from tenants.roles import split_role, tenant_role
-from tenants.spellings import plain_name, with_holder
+from tenants.spellings import check_holders, is_name_taken, plain_name, user_exists, with_holder
 from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
 from tenants.users import user_name
 
@@ -117,6 +118,7 @@ class Plan:
 
     def __init__(self, services: Services, definitions: Definitions, *, is_strict: bool) -> None:
         self._services = services
+        self._stored_users = UserRepository(services.store)
         self._definitions = definitions
         self._is_strict = is_strict
         self._access = services.broker.access
@@ -368,8 +370,11 @@ class Plan:
     async def _permissions(self, name: str, wanted: NamespaceDefinitions, *, exists: bool) -> None:
         patterns = self._services.patterns
         stored = {x.role: x for x in await patterns.stored(name)} if exists else {}
-        unique = _unique(wanted.permissions, lambda x: (x.role,))
         tenant = name.partition("/")[0]
+        unique = [
+            with_holder(one, await self._role_in(tenant, one.role))
+            for one in _unique(wanted.permissions, lambda x: (x.role,))
+        ]
         # An export has the plain name of a tenant's role.
         present = {*stored.values()}
         present |= {
@@ -381,6 +386,7 @@ class Plan:
         users = {plain_name(tenant, given.role) for given in unique if given not in present}
         if changed := [given for given in unique if plain_name(tenant, given.role) in users]:
             merged(stored.values(), changed)
+            await check_holders(self._stored_users, tenant, (one.role for one in changed))
             roles = ", ".join(quoted(one.role) for one in changed)
             change = partial(patterns.set, name, *changed)
             self._add(Phase.PERMISSIONS, f"permissions in {name} of {roles[:200]}", change)
@@ -398,6 +404,16 @@ class Plan:
             for one in changed
             if plain_name(tenant, one.role) in holders
         )
+
+    async def _role_in(self, tenant: str, name: str) -> str:
+        """Return the role of the tenant's user if the cluster's user has its plain name."""
+        if await is_name_taken(self._stored_users, tenant, name):
+            created = (x for x in self._definitions.users if x.password or x.password_hash)
+            if any((x.tenant, x.name) == (tenant, name) for x in created) or await user_exists(
+                self._stored_users, tenant, name
+            ):
+                return tenant_role(tenant, name)
+        return name
 
     async def _users(self) -> None:
         definitions, by_tenant = self._definitions, dict[str, list[User]]()
@@ -423,7 +439,7 @@ class Plan:
                 if name in of_cluster:
                     self._definitions.notes.append(
                         f"{what} must log in as {tenant}/{name}, because the cluster has a user of"
-                        " that name, who gets its permissions too"
+                        " that name"
                     )
                 if name in names:
                     self._checks.append(Step(what, partial(self._compare, what, one)))
@@ -433,7 +449,9 @@ class Plan:
                     self._add(Phase.USERS, what, partial(_unless_it_exists, create))
                 names.add(name)
                 role = tenant_role(tenant, name)
-            if one.is_administrator and not {role, one.name}.intersection(administrators):
+            plain = await self._role_in(tenant, one.name) if one.name in of_cluster else one.name
+            if one.is_administrator and not {role, plain}.intersection(administrators):
+                await check_holders(self._stored_users, tenant, [role])
                 await self._access.check(self._caller, "permissions.set", Resource(tenant))
                 grant = partial(services.permissions.grant, role, [ADMIN], tenant=tenant)
                 self._add(Phase.PERMISSIONS, f"administrator {quoted(role)} of {tenant}", grant)

@@ -2,7 +2,7 @@
 
 - `operations`: collects the cluster's state, and applies the rules of `broker.service.doctor`
 - `suspended_expiry`: finds where expiry is suspended
-- `inactive_permissions`: finds permissions that do not apply to the user or queue that they name
+- `inactive_permissions`: finds permissions that miss their user or queue, or reach two users
 - `outdated_configs`: finds Kafka configs that an older release stored without their policies
 - `store_check`: checks a broker's object store
 """

@@ -1,4 +1,4 @@
-"""Finds the permissions that are stored without the copies of `tenants.spellings`."""
+"""Finds the permissions that are stored without their copies, or that two users share."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from broker.access.context import require_principal
 from broker.access.rules import Resource
 from broker.service.broker import Broker
 from broker.service.doctor.findings import NOTE
-from broker.service.doctor.permission_rules import inactive
+from broker.service.doctor.permission_rules import inactive, shared
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl
 from magnetar.admin.inspection_values import Finding
@@ -18,6 +18,7 @@ from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
+from metadata.users import are_separate
 from tenants.roles import tenant_role
 from tenants.spellings import (
     Entry,
@@ -61,6 +62,8 @@ class InactivePermissions:
         stored = {*entries}
         for entry in entries:
             given = holder_of(entry)
+            if await self._is_shared(tenant, given):
+                found.append(shared(place, entry))
             roles = await self._roles_meant(tenant, given)
             if roles and stored.isdisjoint(with_holder(entry, role) for role in roles):
                 role = given if roles[0] == role_spelling(tenant, given) else roles[0]
@@ -72,6 +75,10 @@ class InactivePermissions:
                 found.append(inactive(place, entry, meant, given, severity=NOTE))
         await yield_to_loop()
 
+    async def _is_shared(self, tenant: str, given: str) -> bool:
+        users = await self._access.find_users(given, tenant)
+        return len(users) > 1 and not are_separate(users[1], users[0])
+
     async def _roles_meant(self, tenant: str, given: str) -> list[str]:
         """Return the roles of the stored user with this login name. A token has none."""
         if role_spelling(tenant, given) == given:
@@ -79,6 +86,8 @@ class InactivePermissions:
         name = plain_name(tenant, given)
         homes = {user.tenant for user in await self._access.find_users(name, tenant)}
         if tenant in homes:
+            if await self._access.is_name_taken(tenant, name):
+                return [tenant_role(tenant, name)]
             return [tenant_role(tenant, name), name]
         return [name] if homes and given.count("/") != 1 else []
 

@@ -22,7 +22,14 @@ from tenants.acls import check_acl, with_acls
 from tenants.pattern_permissions import check_permission, merged
 from tenants.permissions import ACTIONS, MAX_GRANTS, checked_actions
 from tenants.roles import check_roles
-from tenants.spellings import Holder, queue_topic_spelling, with_copies, without_copies
+from tenants.spellings import (
+    Holder,
+    check_holders,
+    holder_of,
+    queue_topic_spelling,
+    with_copies,
+    without_copies,
+)
 from tenants.users import checked_groups, user_name
 
 
@@ -67,6 +74,10 @@ def _listed(names: Iterable[str]) -> str:
     return ", ".join(names) or "none"
 
 
+async def check_holder(draft: Draft, role: str) -> None:
+    await check_holders(UserRepository(draft.services.store), draft.scope.tenant, [role])
+
+
 async def plan_permissions(draft: Draft) -> None:
     """Plan the grants, ACLs and pattern permissions of a namespace."""
     record = NamespaceRecord(draft.scope.tenant, draft.scope.namespace)
@@ -90,6 +101,8 @@ async def _plan_acls(draft: Draft, record: NamespaceRecord) -> None:
         with draft.checking(*draft.path, "acls", index) as path:
             if (acl := Acl(**entry)) not in stored:
                 check_acl(acl, record.tenant)
+                if acl.permission == "allow":
+                    await check_holder(draft, holder_of(acl))
                 added[acl] = path
         await yield_to_loop()
     if not added:
@@ -160,6 +173,7 @@ async def _plan_grants(draft: Draft, record: NamespaceRecord) -> None:
             )
             if grant.actions:
                 check_roles([grant.role])
+                await check_holder(draft, grant.role)
                 arguments["actions"] = grant.actions
                 arguments["subscription_prefix"] = grant.subscription_prefix
             else:
@@ -216,6 +230,7 @@ async def _plan_patterns(draft: Draft, record: NamespaceRecord) -> None:
             if patterns in stored:
                 continue
             check_permission(patterns)
+            await check_holder(draft, patterns.role)
             await draft.services.permit(draft.scope, "permissions.set")
             draft.require_level(PATTERN_PERMISSIONS)
             added.append(patterns)

@@ -5,7 +5,11 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import asdict
 
-from broker.service.administration.resources.access_plans import plan_permissions, plan_users
+from broker.service.administration.resources.access_plans import (
+    check_holder,
+    plan_permissions,
+    plan_users,
+)
 from broker.service.administration.resources.draft import (
     Draft,
     differences,
@@ -88,6 +92,7 @@ async def _plan_tenant(draft: Draft) -> None:
         administrators.add(role)
         with draft.checking(*draft.path, "admin_roles", index) as path:
             check_roles([role])
+            await check_holder(draft, role)
             checked_actions(role, [ADMIN], possible=[ADMIN])
             await services.permit(draft.scope, "permissions.set")
             draft.add(

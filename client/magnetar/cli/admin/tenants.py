@@ -88,10 +88,11 @@ def delete(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Delete a tenant that has no namespaces."""
+    """Delete a tenant that has no namespaces, and its users."""
     confirm(
         yes,
-        f"deletes the tenant {tenant} if it has no namespaces, which discards no messages",
+        f"deletes the tenant {tenant} and all its users if it has no namespaces, which discards no"
+        " messages",
         tenant,
     )
     with administration(url) as admin:

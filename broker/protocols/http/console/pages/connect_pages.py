@@ -27,6 +27,8 @@ DEFAULT: Final = f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}"
 MAX_ADDRESSES: Final = 3
 MAX_SUGGESTED_TENANTS: Final = 20
 MAX_SUGGESTED_NAMESPACES: Final = 100
+MAX_SEARCHED: Final = 500
+"""How many namespaces of a tenant are searched for the caller's rights."""
 
 
 class Family(NamedTuple):
@@ -80,14 +82,24 @@ def _endpoints(brokers: tuple[BrokerRegistration, ...], protocol: str) -> dict[A
 
 
 async def _own_namespaces(call: Call) -> list[str]:
-    """Return some of the namespaces that the caller administers."""
-    api = call.administration.tenants
-    own = [one for one in await api.list_tenants() if await call.may("tenants.get", Resource(one))]
+    """Return some of the namespaces that the caller administers, or else has a right in."""
+    api, principal = call.administration.tenants, call.principal
+    tenants = [principal.tenant] if principal.tenant else await api.list_tenants()
+    own = [one for one in tenants if await call.may("tenants.get", Resource(one))]
     found: list[str] = []
     for tenant in own[:MAX_SUGGESTED_TENANTS]:
         with suppress(ResourceNotFound):
             found += await api.list_namespaces(tenant)
+    for tenant in () if found else tenants[:MAX_SUGGESTED_TENANTS]:
+        found += await call.broker.access.granted_namespaces(principal, tenant, MAX_SEARCHED)
     return found[:MAX_SUGGESTED_NAMESPACES]
+
+
+async def _best_namespace(call: Call, suggested: list[str]) -> str:
+    for namespace in (DEFAULT, *suggested):
+        if await _may_run(call, namespace):
+            return namespace
+    return suggested[0] if suggested else DEFAULT
 
 
 async def _may_run(call: Call, namespace: str) -> bool:
@@ -109,9 +121,7 @@ async def _is_missing(call: Call, namespace: str) -> bool:
 async def _connect(call: Call) -> Values:
     family = FAMILIES.get(call.text("client"), FAMILIES["sdk"])
     suggested = await _own_namespaces(call)
-    namespace = call.text("namespace")
-    if not namespace:
-        namespace = suggested[0] if suggested and not await _may_run(call, DEFAULT) else DEFAULT
+    namespace = call.text("namespace") or await _best_namespace(call, suggested)
     login = call.text("login")
     if login not in ("token", "password"):
         login = "token" if call.principal.token_id else "password"

@@ -23,6 +23,8 @@ from broker.protocols.http.console.pages.topic_pages import topic_table
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.values import Permission
 
+MAX_NAMED_USERS: Final = 10
+
 
 class Group(NamedTuple):
     """A tenant or namespace, with the sums over its topics."""
@@ -120,12 +122,21 @@ async def _create_namespace(call: Call) -> Done:
 async def _ask_to_delete(call: Call) -> Question:
     kind, content = ("namespace", "topics") if call.namespace else ("tenant", "namespaces")
     own = f"settings{', consumer groups, exchanges' * bool(call.namespace)} and permissions"
+    users = [] if call.namespace else await call.administration.users.list(call.resource.tenant)
     return Question(
         f"Delete the {kind} {call.namespace or call.resource.tenant}?",
         f"This deletes its {own}, and no messages: a {kind} that still has {content} cannot be"
-        " deleted.",
+        f" deleted.{_deleted_users(users)}",
         f"Delete {kind}",
     )
+
+
+def _deleted_users(names: Sequence[str]) -> str:
+    if not names:
+        return ""
+    more = len(names) - MAX_NAMED_USERS
+    named = ", ".join(names[:MAX_NAMED_USERS]) + f" and {more:,} more" * (more > 0)
+    return f" It also deletes its user{'s' * (len(names) > 1)} {named}."
 
 
 async def _delete_tenant(call: Call) -> Done:

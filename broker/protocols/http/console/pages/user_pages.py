@@ -138,7 +138,9 @@ def _role(call: Call, name: str) -> str:
 async def _create(call: Call) -> Done:
     users, password = call.administration.users, call.form.get("password", "")
     made = await users.create(call.resource.tenant, call.text("name"), password, _groups(call))
-    return Done(_page_of(call, _role(call, made.name)), f"Created the user {made.name}.")
+    login = f"{made.tenant}/{made.name}" if made.tenant else made.name
+    notice = f"Created the user {made.name}. It signs in as {login}."
+    return Done(_page_of(call, _role(call, made.name)), notice)
 
 
 async def _set_password(call: Call) -> Done:
@@ -161,8 +163,8 @@ async def _ask_to_delete(call: Call) -> Question:
     user = await call.administration.users.get(call.resource.tenant, call.text("name"))
     return Question(
         f"Delete the user {user.name}?",
-        "This deletes its passwords and access keys, and ends its connections. Permissions that"
-        " name it stay, and apply to a later user of this name.",
+        "This deletes its passwords, access keys and permissions, and ends its connections."
+        " Replicated namespaces lose its permissions at all sites. ACLs that deny it stay.",
         "Delete user",
     )
 
@@ -190,9 +192,7 @@ async def _grant(call: Call) -> Done:
         elif topic:
             target = {"topic": f"persistent://{place}/{topic}"}
     await call.broker.permit(call.principal, CHANGE, resource)
-    home, name = split_role(role)
-    if home not in ("", resource.tenant):
-        raise InvalidArgument(f"a user of the tenant {home} has no rights in another; use {home}")
+    name = split_role(role)[1]
     await call.administration.permissions.grant(
         role, actions.split(","), subscription_prefix=call.text("prefix"), **target
     )
