@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import re
 import subprocess
 import sys
@@ -111,3 +112,16 @@ def test_the_architecture_explains_each_group_of_the_broker() -> None:
 
     assert [x.name for x in entries if f"`broker/{x.name}" not in text] == ["__init__.py"]
     assert [one for one in folders if f"`{one}/`" not in text] == []
+
+
+def test_no_port_imports_a_store_that_would_change_the_cluster_without_an_operation() -> None:
+    stores = [
+        f"{path.name}: {name.name}"
+        for path in (REPOSITORY / "broker/protocols").rglob("*.py")
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.ImportFrom) and node.module.startswith(("tenants", "metadata"))
+        for name in node.names
+        if name.name.endswith(("Administration", "MetadataStore"))
+    ]
+
+    assert stores == []

@@ -341,6 +341,18 @@ class AccessControl:
         if await self.is_denied(principal, operation, resource):
             await self.check(principal, operation, resource)
 
+    async def check_not_refused(
+        self, principal: Principal, operation: str, resource: Resource
+    ) -> None:
+        """Like `check`, for a part of something that is allowed. It needs no grant of its own."""
+        provider, need = self._authorizer, RULES[operation].need
+        if await self.is_denied(principal, operation, resource) or (
+            provider is not None
+            and not principal.is_broker
+            and await provider.decide(principal.current, need, operation, resource) is False
+        ):
+            await self.check(principal, operation, resource)
+
     async def is_denied(self, principal: Principal, operation: str, resource: Resource) -> bool:
         """Return whether an ACL denies the caller the operation."""
         acls = await self._acls_that_apply(principal, resource)

@@ -43,12 +43,6 @@ def by_operation(entries: Iterable[Rules]) -> Mapping[str, Rules]:
     return declared
 
 
-def check_declared(operation: str) -> None:
-    """Raise ValueError if a route or a gRPC method names an unknown operation."""
-    if operation not in RULES:
-        raise ValueError(f"unknown operation {operation!r}; declare it in {__name__}")
-
-
 _ENTRIES: Final = (
     Rules(
         operations=["cluster.health"],

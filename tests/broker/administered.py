@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import grpc
 
@@ -31,12 +32,14 @@ class DirectPeers:
 
     def __call__(self, address: str) -> OwnerAdministration:
         self.passed_on += 1
-        return self.known[address].here
+        return self.known[address].steps.here
 
     def add(self, node: Node) -> AdministrationApi:
         """Return the node's operations, and act as SYSTEM for the rest of the calling task."""
         current_principal.set(SYSTEM)
-        made = administration_of(node.broker, node.session, node.clock, self).administration._api
+        api = administration_of(node.broker, node.session, node.clock, self).administration._api
+        groups = {name: object.__getattribute__(api, name) for name in api.__slots__}
+        made = SimpleNamespace(**groups)
         self.known[str(node.broker.address)] = made
         return made
 

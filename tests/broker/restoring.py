@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from broker.service.administration.backups.unclaimed import UnclaimedAdministration
+from broker.service.administration.backups.unclaimed import Ledgers
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, parse_prefix
 from metadata import paths
@@ -47,10 +47,10 @@ async def restore(made: World, backup: Nodes, *, is_noticed: bool = True) -> Non
         await ledgers.skip_to(seen + 1_000)  # as the clock does
 
 
-def administration(node: Node) -> UnclaimedAdministration:
+def administration(node: Node) -> Ledgers:
     broker = node.broker
     store = broker.parts.offloading and broker.parts.offloading.store
-    return UnclaimedAdministration(
+    return Ledgers(
         node.session, broker.ledgers, broker.catalog, broker.resolver, store, node.broker.spawn
     )
 

@@ -20,7 +20,7 @@ from metadata.brokers import BrokerRegistration
 from metadata.levels import KAFKA_DATA
 from metadata.topics import TopicRecord
 from serverlib.in_turns import in_turns
-from tenants.acl_index import DESCRIBE, READ
+from tenants.acl_index import DELETE, DESCRIBE, READ
 
 
 class OffsetRequests:
@@ -152,6 +152,8 @@ class OffsetRequests:
         await self._authorize(
             principal, CONSUME, namespace.with_group(group).requiring(acl_operation)
         )
+        if acl_operation == DELETE:
+            await self._access.check_not_refused(principal, "groups.delete", namespace.with_group(group))
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
         return topic.features.open(Groups).open_coordinator()
 

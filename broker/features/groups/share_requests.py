@@ -34,10 +34,13 @@ from metadata.share_groups import (
     ShareGroupRepository,
 )
 from metadata.store import MetadataStore
-from tenants.acl_index import ALTER_CONFIGS, DESCRIBE
+from tenants.acl_index import ALTER_CONFIGS, DELETE, DESCRIBE, READ
 from tenants.record_cache import RecordCache
 
 MAX_CACHED_RECORDS: Final = 10_000
+
+_CHANGES: Final = {DELETE: "groups.delete", READ: "groups.reset"}
+"""The admin operation that a request is, by the ACL that it names. A member's requests name none."""
 
 
 class SharePosition(NamedTuple):
@@ -77,6 +80,8 @@ class ShareRequests:
         resource = namespace.with_group(group).requiring(acl_operation)
         operation = "policies.set" if acl_operation == ALTER_CONFIGS else CONSUME
         await self._context.access.check(principal, operation, resource)
+        if change := _CHANGES.get(acl_operation):
+            await self._context.access.check_not_refused(principal, change, resource)
         if self._context.level() < SHARE_GROUPS:
             raise NotSupported(
                 "cannot serve share groups yet: a broker runs an older release; wait until ten"

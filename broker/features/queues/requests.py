@@ -215,7 +215,7 @@ class ExchangeRequests:
         resource = publish_resource(namespace, REPLY_TO if is_reply else key)
         await self._access.check(principal, PRODUCE, resource.matched_by(pattern))
 
-    def _check_level(self, what: str) -> None:
+    def check_level(self, what: str) -> None:
         if self._context.level() < QUEUE_POLICIES:
             raise NotSupported(
                 f"cannot use {what} while a broker runs release 0.3.0 or older; wait until ten"
@@ -240,7 +240,7 @@ class ExchangeRequests:
         await self.open_namespace(principal, namespace)
         if not remove:
             item.check()
-        self._check_level("the policies and defaults of queues")
+        self.check_level("the policies and defaults of queues")
 
     async def set_policy(
         self, principal: Principal, namespace: str, item: Policy | Defaults, *, remove: bool = False
@@ -271,7 +271,7 @@ class ExchangeRequests:
         _check_arguments(wanted.arguments)
         if wanted.match_type is MatchType.HASH:
             _ = wanted.hashed
-            self._check_level("a consistent-hash exchange")
+            self.check_level("a consistent-hash exchange")
         if wanted.alternate is not None:
             await self._check_alternate(principal, namespace, wanted.name, wanted.alternate)
         if wanted.name and wanted.name in BUILT_IN:
@@ -373,7 +373,7 @@ class ExchangeRequests:
         await self._on_queue(principal, "queues.declare", namespace, wanted.name, pattern)
         _check_arguments(wanted.arguments)
         if wanted.declared.overflow == "reject-publish-dlx":
-            self._check_level("reject-publish-dlx")
+            self.check_level("reject-publish-dlx")
         if (exchange := wanted.rules.dead_letter_exchange) is None:
             return
         found = (await self._declared(namespace)).active(wanted.name) if self._access.on else None

@@ -10,7 +10,9 @@ from broker.api.refusal import Refusal
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import ACLS, FAILURES, Code, described
 from broker.protocols.kafka.messages import acls as wire
-from broker.service.administration.requests import AdministrationApi, AuditEntry
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
+from broker.service.administration.requests import AuditEntry
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.errors import InvalidArgument
 from tenants.acl_index import OPERATIONS, RESOURCE_TYPES
@@ -39,7 +41,7 @@ class Acls:
         return f"{self._client.namespace.tenant}/{self._client.namespace.namespace}"
 
     def _request(
-        self, operation: str, audit: str = ""
+        self, operation: ops.Declared, audit: str = ""
     ) -> AbstractAsyncContextManager[AdministrationApi]:
         client = self._client
         if not client.broker.access.on:  # tools expect this of a Kafka without an authorizer
@@ -55,7 +57,7 @@ class Acls:
     async def describe(self, request: wire.DescribeAclsRequest) -> wire.DescribeAclsResponse:
         """Return the ACLs that match a filter, grouped by resource."""
         try:
-            async with self._request("acls.list") as api:
+            async with self._request(ops.Acls.list) as api:
                 wanted = _filter(request)
                 found = () if wanted is None else await api.acls.list(self._namespace, wanted)
         except FAILURES as error:
@@ -76,7 +78,7 @@ class Acls:
             except InvalidArgument as error:
                 result.error, result.message = described(error, ACLS)
         try:
-            async with self._request("acls.set", f"create the ACLs {valid!r:.2000}") as api:
+            async with self._request(ops.Acls.create, f"create the ACLs {valid!r:.2000}") as api:
                 await api.acls.create(self._namespace, valid)
         except FAILURES as error:
             failed = wire.CreatedAcl(*described(error, ACLS))
@@ -90,7 +92,7 @@ class Acls:
     async def _delete(self, given: wire.DescribeAclsRequest) -> wire.DeletedAcls:
         try:
             wanted = _filter(given)
-            async with self._request("acls.set", f"delete the ACLs {wanted!r:.500}") as api:
+            async with self._request(ops.Acls.delete, f"delete the ACLs {wanted!r:.500}") as api:
                 found = () if wanted is None else await api.acls.delete(self._namespace, wanted)
         except FAILURES as error:
             return wire.DeletedAcls(*described(error, ACLS))

@@ -22,7 +22,9 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.apis import API_VERSIONS, Header
 from broker.protocols.kafka.errors import FAILURES, Code
 from broker.protocols.kafka.messages.groups import JoinGroupRequest
-from broker.service.administration.requests import AdministrationApi, AuditEntry
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
+from broker.service.administration.requests import AuditEntry
 from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
 from magnetar.concurrency.timeouts import timeout_after
@@ -176,7 +178,7 @@ class Client:
         return blake2b(identity.encode(), digest_size=16).digest()
 
     def administration(
-        self, operation: str, name: TopicName, audit: str = "", acl_operation: str = ""
+        self, operation: ops.Declared, name: TopicName, audit: str = "", acl_operation: str = ""
     ) -> AbstractAsyncContextManager[AdministrationApi]:
         """Return a context that authorizes an admin operation, and logs `audit` if it is given."""
         entry = AuditEntry(audit) if audit else None

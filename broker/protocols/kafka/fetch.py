@@ -32,6 +32,7 @@ from broker.protocols.kafka.messages.records import (
     TrimmedTopic,
 )
 from broker.protocols.kafka.outbound import batch_of, marker_at
+from broker.service.administration import operations as ops
 from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.memory.read_ahead import MIN_READ_BYTES
 from broker.topic.memory.share import Account
@@ -504,7 +505,7 @@ class Fetches:
         return DeleteRecordsResponse(topics=topics)
 
     async def _delete(self, topic: str, offsets: dict[int, int], index: int) -> int:
-        client, operation, offset = self._client, "topics.truncate", offsets[index]
+        client, operation, offset = self._client, ops.Topics.truncate, offsets[index]
         name = client.name_of(topic)
         audit = f"delete the records of partition {index} of {name.full} before {offset}"
         async with client.administration(operation, name, audit):

@@ -11,8 +11,9 @@ from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.cluster import nodes_of
 from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, Code, described
 from broker.protocols.kafka.messages import maintenance as wire
-from broker.protocols.kafka.rights import on_cluster
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.kafka.rights import as_cluster
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from magnetar.errors import InvalidTopicName, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.acl_index import ALTER, DESCRIBE
@@ -87,7 +88,10 @@ class Maintenance:
         response, done = wire.AlterPartitionReassignmentsResponse(topics=topics), 0
         try:
             async with client.context.administration.request(
-                client.principal, *on_cluster(client, ALTER), audit=None
+                client.principal,
+                ops.Tenants.change_topic_policies,
+                as_cluster(client, ALTER),
+                audit=None,
             ) as api:
                 for wanted, results in zip(request.topics, topics, strict=True):
                     await self._reassign(api, wanted, results, request.may_change_factor)

@@ -11,7 +11,8 @@ from broker.api.refusal import Refusal
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import ACLS, FAILURES, Code, described
 from broker.protocols.kafka.messages import quotas as wire
-from broker.protocols.kafka.rights import on_cluster
+from broker.protocols.kafka.rights import as_cluster
+from broker.service.administration import operations as ops
 from broker.service.administration.requests import AuditEntry
 from magnetar.abridge import quoted
 from tenants.acl_index import DESCRIBE_CONFIGS
@@ -40,7 +41,10 @@ class Quotas:
         client = self._client
         try:
             async with client.context.administration.request(
-                client.principal, *on_cluster(client, DESCRIBE_CONFIGS), audit=None
+                client.principal,
+                ops.Policies.of_namespace,
+                as_cluster(client, DESCRIBE_CONFIGS),
+                audit=None,
             ) as api:
                 _check_filters(request.filters)
                 limits = await api.tenant_limits.get(client.namespace.tenant)
@@ -73,7 +77,7 @@ class Quotas:
         audit = AuditEntry(f"change the quotas of tenant {tenant}: {entry!r:.500}")
         async with client.context.administration.request(
             client.principal,
-            "tenants.update",
+            ops.AdministeredLimits.set,
             Resource(tenant),
             audit=None if only_check else audit,
         ) as api:

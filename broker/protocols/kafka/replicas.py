@@ -12,7 +12,7 @@ from typing import Final
 from broker.api.refusal import Refusal
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages.topics import Growth, NewTopic
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from tenants.kafka_replicas import replication_factor
 from tenants.policies import MAX_COPIES, PolicyValue, TopicPolicies
 

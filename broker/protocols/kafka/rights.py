@@ -56,7 +56,11 @@ async def cluster_operations(client: Client) -> int:
 
 def on_cluster(client: Client, acl_operation: str) -> tuple[str, Resource]:
     """Return the operation and the resource to authorize for an ACL operation on the cluster."""
-    return _ON_CLUSTER[acl_operation], client.namespace.as_kafka_cluster().requiring(acl_operation)
+    return _ON_CLUSTER[acl_operation], as_cluster(client, acl_operation)
+
+
+def as_cluster(client: Client, acl_operation: str) -> Resource:
+    return client.namespace.as_kafka_cluster().requiring(acl_operation)
 
 
 async def topics_of_cluster(

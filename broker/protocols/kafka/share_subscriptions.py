@@ -13,8 +13,9 @@ from broker.api.requests import SYSTEM, InitialPosition, TopicDescription, subsc
 from broker.protocols.kafka.client import Client
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.share_configs import configs_of
+from broker.service.administration import operations as ops
 from broker.service.administration.groups.shares import ShareAdministration
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar import enums
 from magnetar.errors import ResourceExists
 from magnetar.topic import TopicName
@@ -61,8 +62,8 @@ async def subscribe(
 async def _check_auto_creation(client: Client, group: str, topic: TopicName) -> None:
     if (await client.broker.resolver.resolve(topic)).auto_create_subscriptions:
         return
-    async with _administration(client, "subscriptions.list", topic) as api:
-        existing = await api.topics.subscriptions.list(topic.full)
+    async with _administration(client, ops.Subscriptions.list, topic) as api:
+        existing = await api.subscriptions.list(topic.full)
     if group not in existing:  # clients report this code with its message, and do not retry
         raise Refusal(Code.INVALID_REQUEST, str(subscription_not_created(topic.full, group)))
 
@@ -76,9 +77,9 @@ async def create_subscription(
     is_later_topic = record.topics.get(topic.name.local, topic.created_ms) != topic.created_ms
     if is_later_topic or initial is InitialPosition.EARLIEST:
         where = enums.InitialPosition.Earliest
-    async with _administration(client, "subscriptions.create", topic.name) as api:
+    async with _administration(client, ops.Subscriptions.create, topic.name) as api:
         with suppress(ResourceExists):
-            await api.topics.subscriptions.create(topic.name.full, record.name, where)
+            await api.subscriptions.create(topic.name.full, record.name, where)
 
 
 async def _changes(
@@ -106,12 +107,12 @@ async def _changes(
 async def share_administration(client: Client) -> AsyncIterator[ShareAdministration]:
     """Yield the operations on share groups, for a request that was authorized by Kafka's rules."""
     request = client.context.administration.request
-    async with request(SYSTEM, "groups.delete", client.namespace, audit=None) as api:
+    async with request(SYSTEM, ops.ConsumerGroups.delete, client.namespace, audit=None) as api:
         yield api.groups.shares
 
 
 def _administration(
-    client: Client, operation: str, topic: TopicName
+    client: Client, operation: ops.Declared, topic: TopicName
 ) -> AbstractAsyncContextManager[AdministrationApi]:
     """Return the admin API for a step of a request that was authorized by Kafka's rules."""
     return client.context.administration.request(SYSTEM, operation, Resource.of(topic), audit=None)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from broker.access.rules import LOOKUP, Resource
+from broker.access.rules import Resource
 from broker.api.internal_topics import OFFSETS_TOPIC
 from broker.api.refusal import Refusal
 from broker.api.requests import SYSTEM
@@ -20,7 +20,8 @@ from broker.protocols.kafka.errors import ACLS, ADMINISTRATION, FAILURES, Code, 
 from broker.protocols.kafka.messages import topics as wire
 from broker.protocols.kafka.rights import on_cluster
 from broker.protocols.kafka.share_configs import GROUP, alter_group_configs, describe_group_configs
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from magnetar.abridge import quoted
 from magnetar.errors import ResourceExists, TopicNotFound
 from magnetar.topic import TopicName
@@ -42,11 +43,13 @@ async def create_on_first_use(client: Client, name: TopicName) -> None:
     policies = await client.broker.resolver.resolve(name)
     if not policies.auto_create_topics:
         raise TopicNotFound(f"{name.full} does not exist, and is not created automatically")
-    async with client.administration(LOOKUP, name, acl_operation=CREATE) as api:
+    async with client.administration(
+        ops.Tenants.create_topic_on_first_use, name, acl_operation=CREATE
+    ) as api:
         if name.local == OFFSETS_TOPIC:
-            await _create(client, api, name, 1, {"cleanup.policy": "compact"})
+            await _create(client, api, name, 1, {"cleanup.policy": "compact"}, on_first_use=True)
         else:
-            await _create(client, api, name, _default_partitions(policies), {})
+            await _create(client, api, name, _default_partitions(policies), {}, on_first_use=True)
 
 
 def _default_partitions(policies: TopicPolicies) -> int:
@@ -67,6 +70,7 @@ async def _create(
     *,
     factor: int = 0,
     only_check: bool = False,
+    on_first_use: bool = False,
 ) -> None:
     """Create a partitioned topic, because a plain one could not grow."""
     inherits, policies = await _inherits_retention(client, name), await _policies(api, name)
@@ -89,9 +93,13 @@ async def _create(
         return changes | quorums
 
     await api.tenants.check_topic_policies(changes_for({}))
-    if not only_check:
-        create = partial(api.topics.topics.create, name.full, partitions)
-        await api.tenants.create_topic_with_policies(name, changes_for, create)
+    if on_first_use:
+        await api.tenants.create_topic_on_first_use(name, partitions, changes_for)
+    elif not only_check:
+        are_chosen = bool(given or quorums)
+        await api.tenants.create_configured_topic(
+            name, partitions, changes_for, are_chosen=are_chosen
+        )
 
 
 class Topics:
@@ -121,7 +129,7 @@ class Topics:
         client, name = self._client, self._client.name_of(topic.name)
         partitions, given = len(topic.replicas) or topic.partitions, _given(topic.configs)
         audit = "" if only_check else f"create {name.full} with the configs {given}"
-        async with client.administration("topics.create", name, audit) as api:
+        async with client.administration(ops.Tenants.create_configured_topic, name, audit) as api:
             if await client.broker.catalog.find(name) is not None:
                 raise ResourceExists(f"{name.full} exists")
             valid, factor = configs.checked(given), replicas.asked_factor(topic)
@@ -166,11 +174,11 @@ class Topics:
                     raise Refusal(Code.UNKNOWN_TOPIC_ID, "no topic has this id")
                 name = client.name_of(result.name)
                 async with client.administration(
-                    "topics.delete", name, f"delete {name.full}"
+                    ops.Topics.delete, name, f"delete {name.full}"
                 ) as api:
                     with suppress(TopicNotFound):
                         result.topic_id = client.topic_id(await client.describe_authorized(name))
-                    await api.topics.topics.delete(name.full, force=True)
+                    await api.topics.delete(name.full, force=True)
             except FAILURES as error:
                 result.error, result.message = described(error, ADMINISTRATION)
                 if result.name in hidden:
@@ -185,15 +193,15 @@ class Topics:
                 name = client.name_of(topic.name)
                 audit = f"grow {name.full} to {topic.partitions} partitions"
                 async with client.administration(
-                    "topics.grow", name, audit * (not request.validate_only)
+                    ops.Topics.grow, name, audit * (not request.validate_only)
                 ) as api:
-                    current = (await api.topics.topics.get(name.full)).partitions
+                    current = (await api.topics.get(name.full)).partitions
                     if not current:
                         raise Refusal(Code.INVALID_PARTITIONS, f"{name.full} is not partitioned")
                     _check_partitions(topic.partitions, current)
                     replicas.check_growth(topic, current, await _policies(api, name))
                     if not request.validate_only:
-                        await api.topics.topics.grow(name.full, topic.partitions)
+                        await api.topics.grow(name.full, topic.partitions)
             except FAILURES as error:
                 result.error, result.message = described(error, ADMINISTRATION)
         return wire.CreatePartitionsResponse(topics=results)
@@ -232,7 +240,9 @@ class Topics:
                 await client.broker.resolver.resolve(client.name_of("-"))
             ), {}
         name = self._topic(wanted.kind, wanted.name)
-        async with client.administration("topics.get", name, acl_operation=DESCRIBE_CONFIGS) as api:
+        async with client.administration(
+            ops.Topics.get, name, acl_operation=DESCRIBE_CONFIGS
+        ) as api:
             await client.describe_authorized(name)
             policies = await _policies(api, name)
         return configs.all_configs(policies), configs.in_effect(policies)
@@ -280,7 +290,9 @@ class Topics:
             name = self._topic(resource.kind, resource.name)
             _check_form(resource)
             audit = "" if only_check else f"change the configs of {name.full}: {resource!r:.500}"
-            async with client.administration("policies.set", name, audit, ALTER_CONFIGS) as api:
+            async with client.administration(
+                ops.Tenants.change_topic_policies, name, audit, ALTER_CONFIGS
+            ) as api:
                 await client.describe_authorized(name)
                 policies, inherits = (
                     await _policies(api, name),
@@ -341,7 +353,7 @@ async def _policies(api: AdministrationApi, name: TopicName) -> TopicPolicies:
 
 
 async def _refuse_if_offloaded(api: AdministrationApi, name: TopicName) -> None:
-    state = (await api.topics.topics.stats(name.full)).offload
+    state = (await api.topics.stats(name.full)).offload
     if state is not None and state.offloaded_bytes:
         raise Refusal(
             Code.INVALID_CONFIG,

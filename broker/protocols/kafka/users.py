@@ -15,7 +15,8 @@ from broker.api.refusal import Refusal
 from broker.protocols.kafka.client import DESCRIBE_TIMEOUT_S, Client, concurrently
 from broker.protocols.kafka.errors import FAILURES, USERS, Code, described
 from broker.protocols.kafka.messages import users as wire
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from metadata.users import Verifier
@@ -39,7 +40,7 @@ class Users:
         """Return mechanisms and iterations. Without names, list all users that have any."""
         named = Counter(one.name for one in request.users or ())
         try:
-            async with self._request("users.list") as api:
+            async with self._request(ops.Users.list) as api:
                 names = [*named] or await api.users.list(self._client.namespace.tenant)
                 found = await concurrently(names, partial(self._describe, api), DESCRIBE_TIMEOUT_S)
         except FAILURES as error:
@@ -79,7 +80,7 @@ class Users:
             changes[one.name].append(one)
         results: dict[str, tuple[Code, str | None]] = {}
         try:
-            async with self._request("users.set") as api:
+            async with self._request(ops.Users.create) as api:
                 for name, own in changes.items():
                     try:
                         await self._alter(api, name, own)
@@ -112,7 +113,7 @@ class Users:
                 for mechanism in sorted(mechanisms, key=lambda one: len(user.verifiers(one))):
                     await api.users.delete_verifier(tenant, name, mechanism)
 
-    def _request(self, operation: str) -> AbstractAsyncContextManager[AdministrationApi]:
+    def _request(self, operation: ops.Declared) -> AbstractAsyncContextManager[AdministrationApi]:
         client = self._client
         return client.context.administration.request(
             client.principal, operation, Resource(client.namespace.tenant), audit=None

@@ -53,6 +53,7 @@ from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
 from broker.protocols.pulsar.unsent import Command, Unsent, UnsentTotal
+from broker.service.administration import operations as ops
 from broker.service.administration.requests import AuditEntry
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.run_delivery import RunDelivery
@@ -667,11 +668,11 @@ class Consumer:
             topic, name = session.topic, session.subscription_name
             async with self._client.context.administration.request(
                 self._consumers.login.principal,
-                "subscriptions.delete",
+                ops.Subscriptions.delete,
                 Resource.of(TopicName.parse(topic), name),
                 audit=AuditEntry(f"delete subscription {name!r} of {topic}"),
             ) as api:
-                await api.topics.subscriptions.delete(topic, name, force=True)
+                await api.subscriptions.delete(topic, name, force=True)
         else:
             await session.unsubscribe()
             self.discard()

@@ -11,6 +11,7 @@ from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import Client
 from broker.protocols.pulsar.frames import text
 from broker.protocols.pulsar.login import ConnectionLogin
+from broker.service.administration import operations as ops
 from broker.service.administration.topics.listing import split_namespace
 from magnetar.errors import (
     ConnectionFailed,
@@ -119,11 +120,11 @@ class Lookups:
     async def _non_persistent_topics(self, namespace: str) -> list[str]:
         resource = Resource(*split_namespace(namespace))
         async with self._client.context.administration.request(
-            self._login.principal, "topics.list", resource, audit=None
+            self._login.principal, ops.Topics.list, resource, audit=None
         ) as api:
-            pages = [await api.topics.topics.list(namespace)]
+            pages = [await api.topics.list(namespace)]
             while pages[-1].next_page:
-                pages.append(await api.topics.topics.list(namespace, page=pages[-1].next_page))
+                pages.append(await api.topics.list(namespace, page=pages[-1].next_page))
         # A client would unsubscribe from the topics that a partial list lacks.
         if silent := {broker for page in pages for broker in page.unreachable_brokers}:
             raise ConnectionFailed(

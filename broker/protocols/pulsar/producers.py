@@ -24,6 +24,7 @@ from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
 from broker.protocols.pulsar.transactions import transaction_id_of
+from broker.service.administration import operations as ops
 from broker.service.administration.requests import AuditEntry
 from broker.topic.memory.share import Account
 from broker.topic.publishing.producer_session import ProducerSession
@@ -262,12 +263,10 @@ class Producer:
         name, principal = TopicName.parse(topic), self._producers.login.principal
         audit = AuditEntry(f"create subscription {subscription!r} of {name.full}")
         async with self._client.context.administration.request(
-            principal, "subscriptions.create", Resource.of(name, subscription), audit=audit
+            principal, ops.Subscriptions.create, Resource.of(name, subscription), audit=audit
         ) as api:
             with suppress(ResourceExists):
-                await api.topics.subscriptions.create(
-                    name.full, subscription, InitialPosition.Earliest
-                )
+                await api.subscriptions.create(name.full, subscription, InitialPosition.Earliest)
 
     # --- sending
 

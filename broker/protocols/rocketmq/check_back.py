@@ -19,6 +19,7 @@ from broker.protocols.rocketmq.conversion import ID, incoming
 from broker.protocols.rocketmq.errors import OK
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import WRITE_TIMEOUT_S, Stream, Telemetry
+from broker.service.administration import operations as ops
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
@@ -69,14 +70,14 @@ class CheckBack:
         if not streams:
             return
         request = self._context.administration.request
-        async with request(SYSTEM, PRODUCE, resource, audit=None) as api:
-            partitions = await api.half_messages.partitions(topic)
+        async with request(SYSTEM, ops.PUBLISHING, resource, audit=None) as api:
+            partitions = await api.steps.half_messages.partitions(topic)
         first = number % len(partitions)  # one that fails must not always hold up the same others
         for partition in partitions[first:] + partitions[:first]:
             page = ""
             while streams:
-                async with request(SYSTEM, PRODUCE, resource, audit=None) as api:
-                    messages, page = await api.half_messages.overdue(partition, page)
+                async with request(SYSTEM, ops.PUBLISHING, resource, audit=None) as api:
+                    messages, page = await api.steps.half_messages.overdue(partition, page)
                 for message in messages:
                     await self._ask(topic, message, streams, number)
                 if not page:

@@ -13,6 +13,7 @@ from typing import Final
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.protocols.handler import HandlerContext
+from broker.service.administration import operations as ops
 from broker.service.group_requests import DEAD_LETTER_PREFIX
 from magnetar.dead_letter import DEAD_SUFFIX, default_dead_letter_topic
 from magnetar.errors import TopicNotFound
@@ -79,7 +80,7 @@ class DeadLetterQueues:
     async def _has_subscription(self, topic: str, name: str) -> bool:
         request, resource = self._context.administration.request, Resource.named(topic=topic)
         try:
-            async with request(SYSTEM, "subscriptions.list", resource, audit=None) as api:
-                return name in await api.topics.subscriptions.list(topic)
+            async with request(SYSTEM, ops.Subscriptions.list, resource, audit=None) as api:
+                return name in await api.subscriptions.list(topic)
         except TopicNotFound:
             return False

@@ -12,6 +12,7 @@ from broker.protocols.rocketmq.caller import Caller
 from broker.protocols.rocketmq.errors import OK, Code, refusing
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import Telemetry
+from broker.service.administration import operations as ops
 from broker.service.gateway.values import PublishRequest, check_count
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
@@ -123,8 +124,8 @@ class Producing:
         self, caller: Caller, topic: TopicName, handle: str, decision: Decision
     ) -> tuple[str, ScheduleOutcome]:
         async with self._context.administration.request(
-            caller.principal, PRODUCE, Resource.of(topic), audit=None
+            caller.principal, ops.PUBLISHING, Resource.of(topic), audit=None
         ) as api:
             scheduled_id, message_id = Handles(self._context.cluster_id, topic).decode(handle)
             decide = Decide(scheduled_id, decision, {conversion.ID: message_id})
-            return message_id, await api.half_messages.decide(topic, decide)
+            return message_id, await api.steps.half_messages.decide(topic, decide)

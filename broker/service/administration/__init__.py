@@ -5,11 +5,13 @@ through `broker.protocols.rpc.administration.peers`.
 
 What all subjects share, in reading order:
 
+- `operation`: declares a method as an operation, and authorizes its changes
+- `operations`: all operations, for the ports
 - `requests`: limits, times out, authorizes and audits every request
 - `assembly`: creates and connects the objects of this package
 - `interface`: the signatures of the operations that run at a topic's owner
 - `routing`: finds the owner of each partition, and retries if the owner changes
-- `other_brokers`: asks all other brokers through the SDK
+- `other_brokers`: asks brokers at the same time
 - `paging`: searches, sorts and pages the lists that span all brokers
 - `limits`: size limits and timeouts
 

@@ -19,41 +19,55 @@ from broker.access.rules import (
 from broker.api.requests import SYSTEM
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
-from broker.service.administration.backups.operations import BackupAdministration
-from broker.service.administration.backups.unclaimed import UnclaimedAdministration
-from broker.service.administration.clients.access import AccessAdministration
-from broker.service.administration.clients.connections import ConnectionAdministration
+from broker.service.administration.backups.operations import Backups
+from broker.service.administration.backups.unclaimed import Ledgers
+from broker.service.administration.clients.access import Access
+from broker.service.administration.clients.connections import ClientConnections
+from broker.service.administration.clients.operations import (
+    Acls,
+    PatternPermissions,
+    Permissions,
+    Users,
+)
 from broker.service.administration.cluster.events import EventListing
+from broker.service.administration.cluster.operations import Members
 from broker.service.administration.cluster.view import ClusterView
 from broker.service.administration.definitions.exporter import DefinitionsExporter
 from broker.service.administration.definitions.importer import DefinitionsImporter
 from broker.service.administration.definitions.services import Services
-from broker.service.administration.devices.routed import DeviceAdministration
+from broker.service.administration.devices.routed import Devices
 from broker.service.administration.diagnosis.inactive_permissions import InactivePermissions
 from broker.service.administration.diagnosis.operations import Diagnosis
 from broker.service.administration.diagnosis.outdated_configs import OutdatedConfigs
 from broker.service.administration.groups.listing import GroupListing
-from broker.service.administration.groups.routed import RoutedGroups
+from broker.service.administration.groups.routed import ConsumerGroups
 from broker.service.administration.groups.shares import ShareAdministration
+from broker.service.administration.messages.dead_letters import DeadLetters
+from broker.service.administration.operations import AdministrationApi, Steps
 from broker.service.administration.partitions.automatic_resizing import AutomaticResizing
 from broker.service.administration.partitions.operation_values import PeerAdministration
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.partitions.resizing import Resizing
-from broker.service.administration.queues.exchanges import ExchangeAdministration
+from broker.service.administration.queues.exchanges import Exchanges
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.queues.view import QueueView
-from broker.service.administration.requests import Administration, AdministrationApi
+from broker.service.administration.requests import Administration
+from broker.service.administration.resources.operations import Resources
 from broker.service.administration.resources.services import ResourceServices
 from broker.service.administration.routing import Routing
-from broker.service.administration.schemas.operations import SchemaAdministration
+from broker.service.administration.schemas.operations import Schemas
+from broker.service.administration.schemas.subjects import SchemaSubjects
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.sites.failover import Failover
+from broker.service.administration.sites.operations import Clusters
 from broker.service.administration.sites.sharing_rights import SharingRights
 from broker.service.administration.subscriptions.backlogs import BacklogListing
 from broker.service.administration.subscriptions.patterns import Patterns
 from broker.service.administration.subscriptions.subscribing import Subscribing
 from broker.service.administration.tenants.limits import AdministeredLimits
+from broker.service.administration.tenants.namespace_creation import NamespaceCreation
 from broker.service.administration.tenants.namespace_deletion import NamespaceDeletion
+from broker.service.administration.tenants.operations import NamespaceLabels, Policies, Tenants
 from broker.service.administration.topics.catalog import AdministeredCatalog
 from broker.service.administration.topics.expiry import ExpiryScanner
 from broker.service.administration.topics.local import LocalAdministration
@@ -61,7 +75,7 @@ from broker.service.administration.topics.placement import Placement
 from broker.service.administration.topics.routed import RoutedAdministration
 from broker.service.administration.trace.routed import RoutedTrace
 from broker.service.administration.transactions.half_messages import RoutedHalfMessages
-from broker.service.administration.transactions.routed import TransactionAdministration
+from broker.service.administration.transactions.routed import Transactions
 from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
 from magnetar.errors import NotSupported
@@ -77,19 +91,10 @@ from metadata.levels import (
 )
 from metadata.store import MetadataStore
 from serverlib.runtime.tls import TlsSettings
-from tenants.acls import AclAdministration
-from tenants.administration import TenantAdministration
-from tenants.clusters import ClusterAdministration
 from tenants.group_policies import DEAD_LETTERS
-from tenants.labels import LabelAdministration
-from tenants.members import ClusterMembers
 from tenants.partition_range import AUTO_RESIZE
-from tenants.pattern_permissions import PatternAdministration
-from tenants.permissions import PermissionAdministration
 from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
-from tenants.policy_view import PolicyView
 from tenants.secret_cipher import SecretCipher
-from tenants.users import UserAdministration
 
 
 class AssembledAdministration(NamedTuple):
@@ -142,7 +147,9 @@ def administration_of(
         operations=operations,
         finish_deletion=resume_deletion,
     ).scan
-    tenants = TenantAdministration(
+    tenants = Tenants(
+        broker,
+        catalog,
         store,
         defaults=defaults,
         permit=partial(_permit_policies, broker),
@@ -160,7 +167,7 @@ def administration_of(
         broker.parts.site.level,
         broker.parts.events,
     )
-    users = UserAdministration(
+    users = Users(
         store,
         broker.parts.site.level,
         cipher=SecretCipher(broker.settings.access.secrets_key),
@@ -168,14 +175,14 @@ def administration_of(
     )
     search = TopicSearch(routing, catalog, broker.access, clock)
     cluster = ClusterView(broker, store, routing)
-    members = ClusterMembers(store)
+    members = Members(store, broker.balancer)
     limits = AdministeredLimits(broker, store)
-    permissions = PermissionAdministration(store)
-    patterns = PatternAdministration(store, broker.parts.site.level)
-    exchanges = ExchangeAdministration(broker.exchanges, catalog)
+    permissions = Permissions(store)
+    patterns = PatternPermissions(store, broker.parts.site.level)
+    exchanges = Exchanges(broker.exchanges, catalog)
     queues = QueueLists(broker, store, routing, tenants)
-    labels = LabelAdministration(store, broker.parts.site.level)
-    acls = AclAdministration(store, broker.parts.site.level)
+    labels = NamespaceLabels(store, broker.parts.site.level)
+    acls = Acls(store, broker.parts.site.level)
     broker.exchanges.topic_stats = topics.topics.stats
     services = Services(
         broker=broker,
@@ -189,10 +196,27 @@ def administration_of(
         acls=acls,
         topic_stats=topics.topics.stats,
     )
-    policies = PolicyView(store, defaults=defaults, format_level=broker.parts.site.level)
-    api = AdministrationApi(
-        topics=topics,
+    policies = Policies(store, defaults=defaults, format_level=broker.parts.site.level)
+    access, importer = Access(broker, store, peer), DefinitionsImporter(services)
+    steps = Steps(
         here=here,
+        balancer=broker.balancer,
+        resizing=resizing,
+        sharing=sharing,
+        sharing_rights=SharingRights(broker.access),
+        offset_mirror=broker.offset_mirror,
+        shares=broker.shares,
+        transaction_router=broker.transaction_router,
+        half_messages=RoutedHalfMessages(routing),
+        clock=clock,
+    )
+    api = AdministrationApi(
+        topics=topics.topics,
+        subscriptions=topics.subscriptions,
+        messages=topics.messages,
+        dead_letters=DeadLetters(broker),
+        schedule=topics.schedule,
+        namespace_creation=NamespaceCreation(broker, tenants, permissions, labels, exchanges),
         tenants=tenants,
         tenant_limits=limits,
         namespace_deletion=NamespaceDeletion(broker, tenants, topics.topics),
@@ -200,19 +224,18 @@ def administration_of(
         acls=acls,
         pattern_permissions=patterns,
         labels=labels,
-        access=AccessAdministration(broker, store, peer),
-        connections=ConnectionAdministration(broker, peer),
-        devices=DeviceAdministration(broker, routing),
+        access=access,
+        roles=access.roles,
+        connections=ClientConnections(broker, peer),
+        devices=Devices(broker, routing),
         policies=policies,
         members=members,
         placement=Placement(topics, cluster, members, broker.ledgers),
         events=EventListing(store, broker.parts.events),
         backlogs=BacklogListing(broker, routing, groups, queues),
-        clusters=ClusterAdministration(store),
-        sharing=sharing,
-        sharing_rights=SharingRights(broker.access),
+        clusters=Clusters(store),
         failover=Failover(broker, tenants, users, topics.topics, sharing, links.bulk_transport),
-        unclaimed=UnclaimedAdministration(
+        unclaimed=Ledgers(
             store,
             broker.ledgers,
             broker.catalog,
@@ -220,9 +243,7 @@ def administration_of(
             broker.parts.offloading.store if broker.parts.offloading else None,
             broker.spawn,
         ),
-        backups=BackupAdministration(broker, restores),
-        balancer=broker.balancer,
-        subscribing=subscribing,
+        backups=Backups(broker, restores),
         patterns=Patterns(store, broker.topic_subscriptions, clock),
         search=search,
         trace=RoutedTrace(routing, catalog, search, broker.parts.leaders, clock),
@@ -239,36 +260,33 @@ def administration_of(
             groups=groups,
             queues=queues,
         ),
-        schemas=broker.schemas,
-        subjects=broker.subjects,
-        schema_lists=SchemaAdministration(broker),
-        offset_mirror=broker.offset_mirror,
-        shares=broker.shares,
-        groups=RoutedGroups(
+        schemas=Schemas(broker),
+        subjects=SchemaSubjects(broker.subjects, tenants),
+        groups=ConsumerGroups(
             broker, routing, ShareAdministration(broker.shares, topics.subscriptions)
         ),
         group_listing=groups,
-        transaction_router=broker.transaction_router,
-        transactions=TransactionAdministration(broker, routing),
+        transactions=Transactions(broker, routing),
         exchanges=exchanges,
         queue_view=QueueView(broker.exchanges, routing),
         queue_lists=queues,
-        importer=DefinitionsImporter(services),
+        importer=importer,
         exporter=DefinitionsExporter(services),
-        resources=ResourceServices(
-            broker=broker,
-            store=store,
-            tenants=tenants,
-            limits=limits,
-            users=users,
-            policies=policies,
-            defaults=defaults or TopicPolicies(),
+        resources=Resources(
+            ResourceServices(
+                broker=broker,
+                store=store,
+                tenants=tenants,
+                limits=limits,
+                users=users,
+                policies=policies,
+                defaults=defaults or TopicPolicies(),
+            )
         ),
-        half_messages=RoutedHalfMessages(routing),
         users=users,
-        clock=clock,
+        steps=steps,
     )
-    return AssembledAdministration(Administration(broker, api), resume_deletion)
+    return AssembledAdministration(Administration(broker, api, importer), resume_deletion)
 
 
 async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:

@@ -1,22 +1,54 @@
-"""Asks all other brokers through the SDK, and says why some gave no answer."""
+"""Asks brokers at the same time, and says why some gave no answer."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, TypeVar
 
-from broker.service.administration.paging import OUTDATED
 from broker.service.broker import Broker
 from magnetar.admin.admin import Admin
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import MagnetarError, NotSupported
+from magnetar.errors import (
+    ConnectionFailed,
+    MagnetarError,
+    NotOwner,
+    NotSupported,
+    OperationTimeout,
+)
+from metadata.brokers import BrokerRegistration
 
 ANSWER_TIMEOUT_S: Final = 10.0
 BRIEF_TIMEOUT_S: Final = 2.0
 """The timeout for what is only a part of a result, or of a page."""
+OUTDATED: Final = "it runs release 0.3 or older, which lacks this call; upgrade it"
 
 Answer = TypeVar("Answer")
+
+
+async def ask_each(
+    brokers: Iterable[BrokerRegistration],
+    ask: Callable[[BrokerRegistration], Awaitable[Answer]],
+    timeout_s: float,
+    tolerated: tuple[type[MagnetarError], ...] = (ConnectionFailed, OperationTimeout, NotOwner),
+) -> tuple[list[Answer], dict[str, str]]:
+    """Return the answers in the brokers' order, and the reason for each broker that gave none."""
+
+    async def ask_one(broker: BrokerRegistration) -> tuple[Answer] | str:
+        try:
+            async with timeout_after(timeout_s):
+                return (await ask(broker),)
+        except TimeoutError:
+            return f"no response within {timeout_s:g} s"
+        except NotSupported:
+            return OUTDATED
+        except tolerated as error:
+            return str(error)
+
+    by_id = {one.broker_id: one for one in brokers}
+    found = dict(zip(by_id, await asyncio.gather(*map(ask_one, by_id.values())), strict=True))
+    reasons = {name: one for name, one in found.items() if isinstance(one, str)}
+    return [one[0] for one in found.values() if not isinstance(one, str)], reasons
 
 
 async def ask_others(
@@ -26,23 +58,10 @@ async def ask_others(
     timeout_s: float,
     *,
     only_here: bool = False,
-) -> tuple[tuple[Answer, ...], dict[str, str]]:
-    """Return the answers of the other brokers, and the reason for each that gave none."""
-    answers, unanswered = [], dict[str, str]()
-
-    async def ask_one(name: str, address: str) -> None:
-        try:
-            async with timeout_after(timeout_s):
-                answers.append(await ask(peer(address)))
-        except TimeoutError:
-            unanswered[name] = f"no response within {timeout_s:g} s"
-        except NotSupported:
-            unanswered[name] = OUTDATED
-        except MagnetarError as error:
-            unanswered[name] = str(error)
-
-    others, me = () if only_here else broker.directory.all(), broker.settings.broker_id
-    await asyncio.gather(
-        *(ask_one(x.broker_id, str(x.address)) for x in others if x.broker_id != me)
+) -> tuple[list[Answer], dict[str, str]]:
+    """Like `ask_each`, for all other brokers, through the SDK. Any of their errors is a reason."""
+    brokers, me = () if only_here else broker.directory.all(), broker.settings.broker_id
+    others = (one for one in brokers if one.broker_id != me)
+    return await ask_each(
+        others, lambda one: ask(peer(str(one.address))), timeout_s, (MagnetarError,)
     )
-    return tuple(answers), unanswered

@@ -10,12 +10,12 @@ import heapq
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from broker.service.administration.other_brokers import OUTDATED
 from broker.service.administration.routing import Silent
 from magnetar.abridge import quoted
 from magnetar.admin.pages import PageInfo, PageRequest
 from magnetar.errors import InvalidArgument
 
-OUTDATED: Final = "it runs release 0.3 or older, which lacks this call; upgrade it"
 STILL_LISTING: Final = "it is still reading the list of topics"
 
 Row = TypeVar("Row")

@@ -22,19 +22,17 @@ from broker.service.administration.limits import (
     OWNER_BACKOFF_MAX_S,
     OWNER_BACKOFF_S,
 )
+from broker.service.administration.other_brokers import OUTDATED, ask_each
 from broker.service.administration.partitions.operation_values import (
     HalfMessageOperations,
     PartitionOperations,
 )
 from broker.service.broker import Broker
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
     NotOwner,
-    NotSupported,
-    OperationTimeout,
     ResourceExists,
     SubscriptionNotFound,
     TopicNotFound,
@@ -49,7 +47,7 @@ Result = TypeVar("Result")
 
 
 class OwnerTopicOperations(Protocol):
-    """The operations on a whole topic that run at its owner; see `RoutedTopics`."""
+    """The operations on a whole topic that run at its owner; see `Topics`."""
 
     async def stats(self, topic: str) -> TopicStats: ...
 
@@ -160,6 +158,9 @@ class Routing:
         self._peer = peer
         self._clock = clock
         self._partitions_of = partitions_of
+
+    def format_level(self) -> int:
+        return self._broker.format_level()
 
     async def names(self, topic: str) -> list[TopicName]:
         """Return the names of the topic's partitions, in order.
@@ -305,28 +306,14 @@ class Routing:
 
         Return the results, and the brokers that are unreachable or lack the call.
         """
-        outdated: set[str] = set()
 
-        async def at(broker: BrokerRegistration) -> Result | None:
+        def ask(broker: BrokerRegistration) -> Awaitable[Result]:
             mine = broker.broker_id == self._broker.settings.broker_id
-            try:
-                async with timeout_after(ALL_BROKERS_TIMEOUT_S):
-                    there = self._here if mine else self._peer(str(broker.address))
-                    return await work(there, broker.broker_id)
-            except NotSupported:
-                outdated.add(broker.broker_id)
-                return None
-            except (ConnectionFailed, OperationTimeout, NotOwner, TimeoutError):
-                return None
+            return work(self._here if mine else self._peer(str(broker.address)), broker.broker_id)
 
-        brokers = self._broker.directory.all()
-        responses = await asyncio.gather(*map(at, brokers))
-        silent = tuple(
-            broker.broker_id
-            for broker, response in zip(brokers, responses, strict=True)
-            if response is None
-        )
-        return [one for one in responses if one is not None], Silent(silent, frozenset(outdated))
+        found, reasons = await ask_each(self._broker.directory.all(), ask, ALL_BROKERS_TIMEOUT_S)
+        outdated = frozenset(name for name, reason in reasons.items() if reason == OUTDATED)
+        return found, Silent(tuple(reasons), outdated)
 
     async def _at_owners(
         self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]

@@ -21,8 +21,9 @@ from broker.node import BrokerNode
 from broker.protocols.http.credentials import OPERATIONS as PAGES
 from broker.protocols.http.rabbitmq.routes import ROUTES as RABBITMQ_ROUTES
 from broker.protocols.http.rest.routes import ROUTES
+from broker.protocols.rpc.administration.serves import OPERATIONS as ADMIN_CALLS
 from broker.protocols.rpc.operations import OPERATIONS
-from magnetar.admin.methods import METHODS
+from broker.service.administration.operation import operation_of
 from magnetar.errors import InvalidArgument
 from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
@@ -128,7 +129,7 @@ async def test_every_rpc(node: BrokerNode) -> None:
             error = GetMessageClass(method.output_type).FromString(frame).error
 
             case = (method.name, role, tenant)
-            operation = OPERATIONS.get(method.name) or METHODS[method.name].operation
+            operation = OPERATIONS.get(method.name) or ADMIN_CALLS[method.name].name
             if expected(role, operation, tenant == "shop"):
                 assert error.message == f"permitted {operation}", case
             else:
@@ -186,15 +187,16 @@ async def test_every_route_of_rabbitmq(node: BrokerNode) -> None:
             async with http.request(route.method, url, headers=headers(role)) as answer:
                 text = await answer.text()
 
-            if expected(role, route.operation, "/shop" in url.raw_path):
-                assert f"permitted {route.operation}" in text, (route.method, url, role)
+            operation = operation_of(route.operation).name
+            if expected(role, operation, "/shop" in url.raw_path):
+                assert f"permitted {operation}" in text, (route.method, url, role)
             else:
                 assert answer.status == 401, (route.method, url, role)
 
 
 @pytest.mark.extended
 async def test_every_route_and_page(node: BrokerNode) -> None:
-    calls = [(one.method, one.path, one.operation) for one in chain(*ROUTES.values())]
+    calls = [(one.method, one.path, one.operation.name) for one in chain(*ROUTES.values())]
     calls += [("GET", path, name) for path, name in PAGES.items() if name != "cluster.health"]
     async with aiohttp.ClientSession(f"http://{node.admin_address}") as http:
         for (method, path, operation), role, tenant in product(calls, ROLES, ("shop", "other")):

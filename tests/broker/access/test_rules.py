@@ -2,18 +2,28 @@
 
 from __future__ import annotations
 
+import inspect
 from dataclasses import replace
+from typing import get_type_hints
 
 import pytest
 
+import broker.protocols.rpc.administration.service  # noqa: F401 (it declares all calls)
 from broker.access.control import AccessControl
 from broker.access.operations import RULES, by_operation
 from broker.access.rules import CONSUME, PRODUCE, Resource
 from broker.api.requests import SYSTEM, NotPermitted, Principal
+from broker.protocols.http.console import serving as console
 from broker.protocols.http.credentials import OPERATIONS as PAGES
+from broker.protocols.http.rabbitmq.routes import ROUTES as RABBITMQ
+from broker.protocols.http.registry.routes import ROUTES as REGISTRY
+from broker.protocols.http.rest.route import RouteTable
 from broker.protocols.http.rest.routes import ROUTES
+from broker.protocols.rpc.administration.serves import OPERATIONS as ADMIN_CALLS
 from broker.protocols.rpc.operations import OPERATIONS
-from magnetar.admin.methods import METHODS
+from broker.service.administration.operation import Operation, operation_of
+from broker.service.administration.operations import AdministrationApi
+from magnetar.admin.methods import METHODS, Effect
 from magnetar.enums import AccessControlMode
 from magnetar.errors import Unauthorized
 from magnetar.wire import admin_pb2, broker_pb2, messaging_pb2
@@ -37,12 +47,12 @@ def test_every_call_and_route_has_a_rule() -> None:
         *messaging_pb2.DESCRIPTOR.services_by_name.values(),
     ]
     methods = {method.name for service in services for method in service.methods}
-    routes = {route.operation for routes in ROUTES.values() for route in routes}
+    routes = {route.operation.name for routes in ROUTES.values() for route in routes}
     assert len(methods) > 40
     assert len(routes) > 30
 
     assert sorted(methods) == sorted([*OPERATIONS, *METHODS])
-    assert {method.operation for method in METHODS.values()} <= {*RULES}
+    assert sorted(ADMIN_CALLS) == sorted(METHODS)
     assert {*OPERATIONS.values(), *routes, *PAGES.values()} <= {*RULES}
 
 
@@ -51,10 +61,36 @@ def test_an_operation_cannot_be_declared_twice() -> None:
         by_operation([RULES[PRODUCE], replace(RULES[CONSUME], operations=[CONSUME, PRODUCE])])
 
 
-def test_a_route_cannot_name_an_unknown_operation() -> None:
-    route = next(route for routes in ROUTES.values() for route in routes)
-    with pytest.raises(ValueError, match="unknown operation 'misspelled'"):
-        replace(route, operation="misspelled")
+@pytest.mark.parametrize(
+    "named", ["topics.unload", Operation("misspelled"), GrantCache.permissions]
+)
+def test_a_route_must_name_a_declared_method(named) -> None:
+    async def handler(call) -> None: ...
+
+    with pytest.raises(TypeError, match="is no operation"):
+        RouteTable().add("POST", "/admin/v2/new", named)(handler)
+
+
+def test_every_page_and_route_of_the_other_ports_names_a_declared_method() -> None:
+    for one in (*console.PAGES.values(), *console.ACTIONS.values(), *RABBITMQ, *REGISTRY):
+        assert operation_of(one.operation).name in RULES
+
+
+def test_every_method_that_ports_can_call_is_declared() -> None:
+    undeclared = {
+        f"{group}.{name}"
+        for group, kind in get_type_hints(AdministrationApi).items()
+        for name, method in inspect.getmembers(kind, inspect.iscoroutinefunction)
+        if name[0] != "_" and not hasattr(method, "operation")
+    }
+
+    assert undeclared == set()
+
+
+def test_a_call_that_changes_nothing_is_not_audited() -> None:
+    reads = {name for name, method in METHODS.items() if method.effect is Effect.READ}
+
+    assert not any(ADMIN_CALLS[name].is_audited for name in reads)
 
 
 @pytest.mark.parametrize(

@@ -9,6 +9,7 @@ import pytest
 
 from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import SYSTEM, NotServing, OpenConsumer
+from broker.service.administration import operations as ops
 from broker.service.administration.requests import Administration
 from broker.service.gateway.values import OutgoingMessage, Overloaded, PublishRequest
 from broker.settings import AdministrationLimits, BrokerLimits, ForwarderLimits, GatewayLimits
@@ -56,7 +57,9 @@ async def test_administration_calls():
         administration = Administration((await made.broker(limits=limits)).broker, None)
 
         async def call(tenant: str, _: int) -> None:
-            request = administration.request(SYSTEM, "tenants.get", Resource(tenant), audit=None)
+            request = administration.request(
+                SYSTEM, ops.Tenants.get_tenant, Resource(tenant), audit=None
+            )
             await stack.enter_async_context(request)
 
         await check_shares(call, NotOwner)

@@ -27,7 +27,7 @@ from magnetar.admin.codec import (
     where_message,
     where_of,
 )
-from magnetar.admin.methods import METHODS, Audit, Effect
+from magnetar.admin.methods import METHODS, Effect
 from magnetar.admin.schedule_values import ScheduledMessage, SchedulePage
 from magnetar.admin.topic_values import (
     Blocked,
@@ -207,5 +207,4 @@ def test_what_only_reads_is_known_by_its_name() -> None:
     names = {method.name for method in pb.DESCRIPTOR.services_by_name["Admin"].methods}
     reads = {name for name in names if METHODS[name].effect is Effect.READ}
 
-    assert {METHODS[name].audit for name in reads} == {Audit.NO}
     assert {name for name in names if name.startswith(("List", "Get", "Count", "Peek"))} <= reads

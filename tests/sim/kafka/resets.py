@@ -12,7 +12,7 @@ from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.protocols.kafka.messages import groups
 from broker.service.administration.groups.local import LocalGroups
-from broker.service.administration.groups.routed import RoutedGroups
+from broker.service.administration.groups.routed import ConsumerGroups
 from broker.service.administration.groups.values import OFFSET, ResetTarget
 from broker.service.administration.routing import Routing
 from magnetar.admin.group_values import OffsetReset
@@ -106,7 +106,7 @@ async def _sleep(delay_s: float, process: Process) -> None:
     await process.clock.sleep(delay_s)
 
 
-def _groups(process, wait: Wait) -> RoutedGroups:
+def _groups(process, wait: Wait) -> ConsumerGroups:
     """Return a broker's admin calls on groups. It calls `wait` before it asks the partition."""
 
     async def locate(address: str, topic: str, query):
@@ -123,7 +123,7 @@ def _groups(process, wait: Wait) -> RoutedGroups:
 
     broker = process.broker
     routing = Routing(broker, at(str(broker.address)), at, process.clock, None)
-    return RoutedGroups(broker, routing, None)
+    return ConsumerGroups(broker, routing, None)
 
 
 class StoppingConsumer(Consumer):

@@ -9,7 +9,8 @@ from urllib.parse import quote, unquote, urlencode
 
 from broker.access.rules import Resource
 from broker.api.requests import Principal
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.topics.listing import split_namespace
 from broker.service.broker import Broker
 from broker.service.gateway.gateway import Gateway
@@ -74,9 +75,13 @@ class Call:
         """The full name of the topic. A partition's name is replaced by that of its topic."""
         return self.resource.topic
 
-    async def may(self, operation: str, resource: Resource | None = None) -> bool:
-        access = self.broker.access
-        return await access.allows(self.principal, operation, resource or self.resource)
+    async def may(self, operation: ops.Declared, resource: Resource | None = None) -> bool:
+        name = ops.operation_of(operation).name
+        return await self.broker.access.allows(self.principal, name, resource or self.resource)
+
+    async def permit(self, operation: ops.Declared, resource: Resource) -> None:
+        """Raise Unauthorized unless the caller may do the operation."""
+        await self.broker.permit(self.principal, ops.operation_of(operation).name, resource)
 
     def text(self, name: str) -> str:
         """Return a field of the form or query without surrounding spaces, or "" if it is absent."""
@@ -103,8 +108,7 @@ class Page:
     """A view. `name` is its path and the name of its template."""
 
     name: str
-    operation: str
-    """The operation to authorize, as a key of `broker.access.operations.RULES`."""
+    operation: ops.Declared
     handler: Callable[[Call], Awaitable[Values]]
     scope: tuple[str, ...] = ()
     """The query parameters that name the resource to authorize."""
@@ -135,7 +139,7 @@ class Action:
     """What a form does. If `ask` returns a question, `handler` runs only after a confirmation."""
 
     name: str
-    operation: str
+    operation: ops.Declared
     handler: Callable[[Call], Awaitable[Done]]
     scope: tuple[str, ...] = ()
     ask: Callable[[Call], Awaitable[Question | None]] | None = None

@@ -55,7 +55,9 @@ from broker.protocols.http.console.rendering import Templates, shared_templates
 from broker.protocols.http.console.session import SessionCookies
 from broker.protocols.http.credentials import principal_of
 from broker.protocols.http.statuses import status_of
-from broker.service.administration.requests import AdministrationApi, AuditEntry
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
+from broker.service.administration.requests import AuditEntry
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, Unauthorized
 from metadata.cluster import ClusterKeys
 from metadata.levels import ENDED_SESSIONS
@@ -209,14 +211,15 @@ class _Request:
                 requested=requested_address(self._request.headers),
             )
             values = await page.handler(call)
-            permitted = {one for one in RULES if await call.may(one)}
+            permitted = {one for one in RULES if await call.may(ops.Operation(one))}
             permitted -= await self._broker.internal_topics.refused_operations(resource)
             namespace = Resource(resource.tenant, resource.namespace)
             values |= {
                 "page": page.name,
                 "resource": resource,
                 "may": permitted,
-                "may_list_topics": resource.namespace and await call.may("topics.list", namespace),
+                "may_list_topics": resource.namespace
+                and await call.may(ops.Topics.list, namespace),
             }
         return self._render(values.get("template", page.name or "overview"), values)
 
@@ -232,7 +235,9 @@ class _Request:
         else:
             resource = await self._resource(action)
             if action.resource is None:  # otherwise the form names it
-                await self._broker.permit(self._principal, action.operation, resource)
+                await self._broker.permit(
+                    self._principal, ops.operation_of(action.operation).name, resource
+                )
         form = _fields((await request.read()).decode(errors="replace"))
         if not self._session.accepts(form.pop("form_token", "")):
             raise web.HTTPForbidden(

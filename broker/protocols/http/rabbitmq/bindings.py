@@ -17,6 +17,7 @@ from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name, on
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.queues import QUEUE, shown_queues
 from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import virtual_host_of
 from broker.service.administration.queues.exchanges import json_value
 from magnetar.abridge import quoted
@@ -132,18 +133,18 @@ def _routes_to(*, to_exchange: bool) -> tuple[Route, ...]:
     path = f"bindings/{{vhost}}/e/{{exchange}}/{'e' if to_exchange else 'q'}/{{destination}}"
     named, bound = f"{path}/{{key}}", partial(partial, to_exchange=to_exchange)
     return (
-        Route("GET", path, "exchanges.list", bound(_list_between)),
-        Route("POST", path, "exchanges.bind", bound(_bind), on_exchange),
-        Route("GET", named, "exchanges.list", bound(_get)),
-        Route("DELETE", named, "exchanges.bind", bound(_unbind), on_exchange),
+        Route("GET", path, ops.Exchanges.exchanges, bound(_list_between)),
+        Route("POST", path, ops.Exchanges.bind, bound(_bind), on_exchange),
+        Route("GET", named, ops.Exchanges.exchanges, bound(_get)),
+        Route("DELETE", named, ops.Exchanges.bind, bound(_unbind), on_exchange),
     )
 
 
 ROUTES: Final = (
-    *list_routes("bindings", "exchanges.list", _list),
-    Route("GET", f"{QUEUE}/bindings", "exchanges.list", _of_queue),
-    Route("GET", f"{EXCHANGE}/bindings/source", "exchanges.list", _of_source),
-    Route("GET", f"{EXCHANGE}/bindings/destination", "exchanges.list", _of_destination),
+    *list_routes("bindings", ops.Exchanges.bindings, _list),
+    Route("GET", f"{QUEUE}/bindings", ops.QueueLists.topology, _of_queue),
+    Route("GET", f"{EXCHANGE}/bindings/source", ops.QueueLists.topology, _of_source),
+    Route("GET", f"{EXCHANGE}/bindings/destination", ops.QueueLists.topology, _of_destination),
     *_routes_to(to_exchange=False),
     *_routes_to(to_exchange=True),
 )

@@ -8,7 +8,8 @@ from broker.features.queues.routing.values import DELAYED_TYPE, MatchType
 from broker.protocols.http.rabbitmq.connections import connections_of
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
 from broker.protocols.http.rabbitmq.queues import depth, listed_queues, message_stats
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route
+from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.service.administration import operations as ops
 from magnetar import __version__
 from magnetar.abridge import quoted
 from magnetar.admin.topic_values import Traffic
@@ -95,8 +96,8 @@ async def _name(call: Call) -> Json:
 
 
 ROUTES: Final = (
-    Route("GET", "overview", ANY_ROLE, _overview),
-    Route("GET", "cluster-name", ANY_ROLE, _name),
-    Route("GET", "nodes", ANY_ROLE, _nodes),
-    Route("GET", "nodes/{node}", ANY_ROLE, _get_node),
+    Route("GET", "overview", ops.ANY_ROLE, _overview),
+    Route("GET", "cluster-name", ops.ANY_ROLE, _name),
+    Route("GET", "nodes", ops.ANY_ROLE, _nodes),
+    Route("GET", "nodes/{node}", ops.ANY_ROLE, _get_node),
 )

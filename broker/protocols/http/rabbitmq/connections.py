@@ -8,7 +8,8 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route
+from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
@@ -18,19 +19,16 @@ from magnetar.errors import ConnectionFailed, ResourceNotFound
 from metadata.brokers import AMQP
 from tenants.roles import split_role
 
-LIST: Final = "connections.list"
-
 
 async def _administered(call: Call) -> list[str]:
     """Return the tenants whose connections the caller may list. "" stands for all."""
     if "vhost" in call.path:
         tenants: Iterable[str] = [call.namespace.partition("/")[0]]
-    elif await call.broker.access.allows(call.principal, LIST, Resource()):
+    elif await call.may(ops.ClientConnections.list, Resource()):
         return [""]
     else:
         tenants = await call.tenants()
-    allows = call.broker.access.allows
-    return [one for one in tenants if await allows(call.principal, LIST, Resource(one))]
+    return [one for one in tenants if await call.may(ops.ClientConnections.list, Resource(one))]
 
 
 async def connections_of(call: Call, *, needs_all: bool = False) -> list[ConnectionInfo]:
@@ -57,7 +55,6 @@ async def close_all(call: Call, connections: Iterable[ConnectionInfo]) -> None:
     """Close those of the connections that are still open."""
     for one in connections:
         tenant = min(one.tenants, default="")
-        await call.broker.access.check(call.principal, "connections.close", Resource(tenant))
         with suppress(ResourceNotFound):
             await call.api.connections.close(tenant, one.id)
 
@@ -120,15 +117,15 @@ async def _close(call: Call) -> None:
 
 async def _close_user(call: Call) -> None:
     if not await _administered(call):
-        await call.broker.access.check(call.principal, "connections.close", Resource())
+        await call.permit(ops.ClientConnections.close, Resource())
     await close_all(call, await connections_of(call, needs_all=True))
 
 
 ROUTES: Final = (
-    Route("GET", "connections", ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}/connections", LIST, _list),
-    Route("GET", "connections/{name}", ANY_ROLE, _get),
-    Route("DELETE", "connections/{name}", ANY_ROLE, _close),
-    Route("GET", "connections/username/{user}", ANY_ROLE, _list),
-    Route("DELETE", "connections/username/{user}", ANY_ROLE, _close_user),
+    Route("GET", "connections", ops.ANY_ROLE, _list),
+    Route("GET", "vhosts/{vhost}/connections", ops.ClientConnections.list, _list),
+    Route("GET", "connections/{name}", ops.ANY_ROLE, _get),
+    Route("DELETE", "connections/{name}", ops.ANY_ROLE, _close),
+    Route("GET", "connections/username/{user}", ops.ANY_ROLE, _list),
+    Route("DELETE", "connections/username/{user}", ops.ANY_ROLE, _close_user),
 )

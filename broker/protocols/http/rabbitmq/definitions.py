@@ -6,6 +6,7 @@ from typing import Final
 
 from broker.protocols.http.rabbitmq.bodies import read_content
 from broker.protocols.http.rabbitmq.route import Call, Json, Route
+from broker.service.administration import operations as ops
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 
 
@@ -30,13 +31,13 @@ async def _import(call: Call) -> Json | None:
 
 
 ROUTES: Final = (
-    Route("GET", "definitions", "definitions.export", _export),
-    Route("GET", "definitions/{vhost}", "exchanges.list", _export_one),
+    Route("GET", "definitions", ops.DefinitionsExporter.of_namespaces, _export),
+    Route("GET", "definitions/{vhost}", ops.DefinitionsExporter.of_one, _export_one),
     *(
         Route("POST", path, operation, _import, reads_body=True)
         for path, operation in (
-            ("definitions", "definitions.import"),
-            ("definitions/{vhost}", "policies.set"),
+            ("definitions", ops.DefinitionsImporter.run),
+            ("definitions/{vhost}", ops.Exchanges.set_policy),
         )
     ),
 )

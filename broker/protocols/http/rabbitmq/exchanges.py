@@ -12,6 +12,7 @@ from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import Exchange
 from broker.protocols.http.rabbitmq.listing import listed, with_columns
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.queues.exchanges import json_value, routing_resource
 
@@ -74,8 +75,8 @@ async def _delete(call: Call) -> None:
 
 
 ROUTES: Final = (
-    *list_routes("exchanges", "exchanges.list", _list),
-    Route("GET", EXCHANGE, "exchanges.get", _get, on_exchange),
-    Route("PUT", EXCHANGE, "exchanges.declare", _put, on_exchange),
-    Route("DELETE", EXCHANGE, "exchanges.delete", _delete, on_exchange),
+    *list_routes("exchanges", ops.Exchanges.exchanges, _list),
+    Route("GET", EXCHANGE, ops.Exchanges.exchange, _get, on_exchange),
+    Route("PUT", EXCHANGE, ops.Exchanges.create_exchange, _put, on_exchange),
+    Route("DELETE", EXCHANGE, ops.Exchanges.delete_exchange, _delete, on_exchange),
 )

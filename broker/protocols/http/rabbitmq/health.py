@@ -14,7 +14,8 @@ from broker.features.queues.routing.values import Queue
 from broker.protocols.http.rabbitmq.cluster import listeners_of
 from broker.protocols.http.rabbitmq.messages import take
 from broker.protocols.http.rabbitmq.queues import on_queue
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Path, Reply, Route
+from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route
+from broker.service.administration import operations as ops
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout
 
 TEST_QUEUE: Final = Queue("aliveness-test", arguments=encode_table({"x-expires": 600_000}))
@@ -91,14 +92,14 @@ def _on_test_queue(path: Path, principal: Principal) -> Resource:
 
 
 ROUTES: Final = (
-    Route("GET", "health/checks/alarms", ANY_ROLE, _alarms),
-    Route("GET", "health/checks/local-alarms", ANY_ROLE, _alarms),
-    Route("GET", "health/checks/is-in-service", ANY_ROLE, _in_service),
-    Route("GET", "health/checks/ready-to-serve-clients", ANY_ROLE, _in_service),
+    Route("GET", "health/checks/alarms", ops.ANY_ROLE, _alarms),
+    Route("GET", "health/checks/local-alarms", ops.ANY_ROLE, _alarms),
+    Route("GET", "health/checks/is-in-service", ops.ANY_ROLE, _in_service),
+    Route("GET", "health/checks/ready-to-serve-clients", ops.ANY_ROLE, _in_service),
     # A broker stores no copies, so stopping it endangers no quorum.
-    Route("GET", "health/checks/node-is-quorum-critical", ANY_ROLE, _in_service),
-    Route("GET", "health/checks/virtual-hosts", ANY_ROLE, _virtual_hosts),
-    Route("GET", "health/checks/port-listener/{port}", ANY_ROLE, _port_listener),
-    Route("GET", "health/checks/protocol-listener/{protocols}", ANY_ROLE, _protocol_listener),
-    Route("GET", "aliveness-test/{vhost}", "topics.consume", _aliveness, _on_test_queue),
+    Route("GET", "health/checks/node-is-quorum-critical", ops.ANY_ROLE, _in_service),
+    Route("GET", "health/checks/virtual-hosts", ops.ANY_ROLE, _virtual_hosts),
+    Route("GET", "health/checks/port-listener/{port}", ops.ANY_ROLE, _port_listener),
+    Route("GET", "health/checks/protocol-listener/{protocols}", ops.ANY_ROLE, _protocol_listener),
+    Route("GET", "aliveness-test/{vhost}", ops.CONSUMING, _aliveness, _on_test_queue),
 )

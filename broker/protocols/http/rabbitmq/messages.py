@@ -21,7 +21,8 @@ from broker.features.queues.routing.table import encode_table, short_string
 from broker.protocols.http.rabbitmq.bodies import read_object
 from broker.protocols.http.rabbitmq.exchanges import EXCHANGE, exchange_name
 from broker.protocols.http.rabbitmq.queues import QUEUE, on_queue
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Route, anywhere
+from broker.protocols.http.rabbitmq.route import Call, Json, Route, anywhere
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_BYTES, PEEK_MESSAGES_MAX
 from broker.service.administration.queues.exchanges import json_value
 from magnetar.abridge import quoted
@@ -161,6 +162,6 @@ async def _get(call: Call) -> list[Json]:
 
 ROUTES: Final = (
     # The permission for the default exchange depends on the routing key in the body.
-    Route("POST", f"{EXCHANGE}/publish", ANY_ROLE, _publish, anywhere, reads_body=True),
-    Route("POST", f"{QUEUE}/get", CONSUME, _get, on_queue),
+    Route("POST", f"{EXCHANGE}/publish", ops.ANY_ROLE, _publish, anywhere, reads_body=True),
+    Route("POST", f"{QUEUE}/get", ops.CONSUMING, _get, on_queue),
 )

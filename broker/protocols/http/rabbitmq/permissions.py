@@ -7,15 +7,14 @@ from typing import Final
 
 from broker.access.rules import Resource
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Reply, Route, stored
+from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, stored
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.exporter import permission_fields
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from tenants.pattern_permissions import KINDS
 
-LIST: Final = "permissions.list"
-SET: Final = "permissions.set"
 ONE: Final = "permissions/{vhost}/{user}"
 
 
@@ -39,8 +38,8 @@ async def _held(call: Call, namespace: str) -> tuple[PatternPermission, ...]:
 
 async def _found(call: Call) -> list[Json]:
     """Return the permissions with the path's virtual host and user, if it has them."""
-    if not (namespaces := await call.namespaces(LIST)):
-        await call.broker.access.check(call.principal, LIST, Resource(call.principal.tenant))
+    if not (namespaces := await call.namespaces(ops.Permissions.list)):
+        await call.permit(ops.Permissions.list, Resource(call.principal.tenant))
     found = []
     for namespace in namespaces:
         with suppress(ResourceNotFound):  # it was deleted meanwhile
@@ -83,10 +82,10 @@ def _not_found(call: Call) -> ResourceNotFound:
 
 
 ROUTES: Final = (
-    Route("GET", "permissions", ANY_ROLE, _list),
-    Route("GET", "users/{user}/permissions", ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}/permissions", LIST, _list),
-    Route("GET", ONE, LIST, _get),
-    Route("PUT", ONE, SET, _put),
-    Route("DELETE", ONE, SET, _delete),
+    Route("GET", "permissions", ops.ANY_ROLE, _list),
+    Route("GET", "users/{user}/permissions", ops.ANY_ROLE, _list),
+    Route("GET", "vhosts/{vhost}/permissions", ops.Permissions.list, _list),
+    Route("GET", ONE, ops.Permissions.list, _get),
+    Route("PUT", ONE, ops.PatternPermissions.set, _put),
+    Route("DELETE", ONE, ops.PatternPermissions.delete, _delete),
 )

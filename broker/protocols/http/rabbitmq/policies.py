@@ -9,6 +9,7 @@ from broker.features.queues.routing.policies import Policy
 from broker.features.queues.routing.topology import Topology
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import Call, Json, Reply, Route, list_routes, stored
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import virtual_host_of
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import QueuePolicy
@@ -67,10 +68,10 @@ async def _delete(call: Call, is_operator: bool) -> None:
 def _routes(path: str, *, is_operator: bool) -> tuple[Route, ...]:
     named, bound = f"{path}/{{vhost}}/{{name}}", partial(partial, is_operator=is_operator)
     return (
-        *list_routes(path, "exchanges.list", bound(_list)),
-        Route("GET", named, "exchanges.list", bound(_get)),
-        Route("PUT", named, "policies.set", bound(_put)),
-        Route("DELETE", named, "policies.set", bound(_delete)),
+        *list_routes(path, ops.Exchanges.exchanges, bound(_list)),
+        Route("GET", named, ops.Exchanges.exchanges, bound(_get)),
+        Route("PUT", named, ops.Exchanges.set_policy, bound(_put)),
+        Route("DELETE", named, ops.Exchanges.delete_policy, bound(_delete)),
     )
 
 

@@ -13,6 +13,7 @@ from broker.features.queues.routing.values import REPLY_PREFIX, Queue
 from broker.protocols.http.rabbitmq.connections import connections_of, peer_of
 from broker.protocols.http.rabbitmq.listing import listed, name_filter, with_columns
 from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, list_routes, stored
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
 from broker.service.administration.queues.exchanges import json_value, routing_resource
 from broker.service.administration.queues.view import QUEUES_PER_TURN, ListedQueue
@@ -181,10 +182,10 @@ async def _purge(call: Call) -> None:
 
 
 ROUTES: Final = (
-    *list_routes("queues", "exchanges.list", _list),
-    Route("GET", QUEUE, "queues.get", _get, on_queue),
-    Route("PUT", QUEUE, "queues.declare", _put, on_queue),
-    Route("DELETE", QUEUE, "queues.delete", _delete, on_queue),
-    Route("DELETE", f"{QUEUE}/contents", "queues.purge", _purge, on_queue),
-    *list_routes("consumers", "exchanges.list", _list_consumers),
+    *list_routes("queues", ops.QueueView.all, _list),
+    Route("GET", QUEUE, ops.QueueView.one, _get, on_queue),
+    Route("PUT", QUEUE, ops.Exchanges.create_queue, _put, on_queue),
+    Route("DELETE", QUEUE, ops.Exchanges.delete_queue, _delete, on_queue),
+    Route("DELETE", f"{QUEUE}/contents", ops.Exchanges.purge, _purge, on_queue),
+    *list_routes("consumers", ops.Exchanges.exchanges, _list_consumers),
 )

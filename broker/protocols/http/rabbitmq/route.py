@@ -14,16 +14,14 @@ from broker.access.rules import Resource, namespace_resource
 from broker.api.requests import Principal
 from broker.features.queues.routing.topology import Topology
 from broker.protocols.handler import HandlerContext
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import namespace_of, virtual_host_of
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from broker.service.broker import Broker
 from broker.service.health import BrokerHealth
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument, ResourceNotFound, TopicNotFound
 from tenants.labels import check_tags
-
-ANY_ROLE: Final = "cluster.get"
-"""The operation of a route whose handler authorizes each item that it shows or uses."""
 
 Json = dict[str, Any]
 Path = Mapping[str, str]
@@ -113,12 +111,20 @@ class Call:
             raise InvalidArgument(f"invalid {name} {quoted(text)}; use true or false")
         return text == "true"
 
+    async def may(self, operation: ops.Declared, resource: Resource) -> bool:
+        name = ops.operation_of(operation).name
+        return await self.broker.access.allows(self.principal, name, resource)
+
+    async def permit(self, operation: ops.Declared, resource: Resource) -> None:
+        """Raise Unauthorized unless the caller may do the operation."""
+        await self.broker.permit(self.principal, ops.operation_of(operation).name, resource)
+
     async def tenants(self) -> tuple[str, ...]:
         """Return the tenants in which the caller can have permissions."""
         own = self.principal.tenant
         return (own,) if own else await self.api.tenants.list_tenants()
 
-    async def namespaces(self, operation: str = "exchanges.list") -> list[str]:
+    async def namespaces(self, operation: ops.Declared = ops.Exchanges.exchanges) -> list[str]:
         """Return the path's namespace, or else all in which the caller may do `operation`.
 
         Raises ResourceNotFound.
@@ -131,7 +137,7 @@ class Call:
             with suppress(ResourceNotFound):  # it was deleted meanwhile
                 for name in await self.api.tenants.list_namespaces(tenant):
                     resource = Resource.named(namespace=name)
-                    if await self.broker.access.allows(self.principal, operation, resource):
+                    if await self.may(operation, resource):
                         found.append(name)
         return sorted(found, key=virtual_host_of)
 
@@ -153,8 +159,8 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    operation: str
-    """The key of `broker.access.operations.RULES` that the caller needs on the `resource`."""
+    operation: ops.Declared
+    """The operation that the caller needs on the `resource`."""
     handler: Callable[[Call], Awaitable[object]]
     resource: Callable[[Path, Principal], Resource] = in_namespace
     audits_body: bool = True
@@ -164,10 +170,10 @@ class Route(NamedTuple):
 
 
 def list_routes(
-    path: str, operation: str, handler: Callable[[Call], Awaitable[object]]
+    path: str, operation: ops.Declared, handler: Callable[[Call], Awaitable[object]]
 ) -> tuple[Route, Route]:
     """Return the routes that list something in all virtual hosts, and in one."""
     return (
-        Route("GET", path, ANY_ROLE, handler),
+        Route("GET", path, ops.ANY_ROLE, handler),
         Route("GET", f"{path}/{{vhost}}", operation, handler),
     )

@@ -8,7 +8,8 @@ from typing import Final
 from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.protocols.http.rabbitmq.listing import listed
-from broker.protocols.http.rabbitmq.route import ANY_ROLE, Call, Json, Path, Reply, Route, stored
+from broker.protocols.http.rabbitmq.route import Call, Json, Path, Reply, Route, stored
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import (
     MANAGEMENT,
     MONITORING,
@@ -64,14 +65,14 @@ async def _described(call: Call, user: UserRecord, administrators: set[str]) -> 
 
 async def _whoami(call: Call) -> Json:
     home = Resource(_home(call.principal))
-    administers = await call.broker.access.allows(call.principal, "users.set", home)
+    administers = await call.may(ops.Users.create, home)
     return {"name": call.principal.name, "tags": [ADMINISTRATOR if administers else MANAGEMENT]}
 
 
 async def _list(call: Call) -> object:
     found = []
     for tenant in await call.tenants():
-        if await call.broker.access.allows(call.principal, "users.list", Resource(tenant)):
+        if await call.may(ops.Users.list, Resource(tenant)):
             with suppress(ResourceNotFound):  # it was deleted meanwhile
                 administrators = await _administrators(call, tenant)
                 for name in await call.api.users.list(tenant):
@@ -115,7 +116,7 @@ async def _put(call: Call) -> Reply:
     password, hashed = (call.body.get(one) or "" for one in ("password", "password_hash"))
     if not isinstance(password, str) or not isinstance(hashed, str):  # the error must not quote it
         raise InvalidArgument("invalid password or password_hash; send a string")
-    await call.broker.access.check(call.principal, "permissions.set", Resource(tenant))
+    await call.permit(ops.Permissions.grant, Resource(tenant))
     found = None
     with suppress(ResourceNotFound):
         found = await users.get(tenant, name)
@@ -135,14 +136,13 @@ async def _put(call: Call) -> Reply:
 
 async def _delete(call: Call) -> None:
     tenant, name = user_of(call.path, call.principal)
-    await call.broker.access.check(call.principal, "permissions.set", Resource(tenant))
     await call.api.users.delete(tenant, name)
 
 
 ROUTES: Final = (
-    Route("GET", "whoami", ANY_ROLE, _whoami),
-    Route("GET", "users", ANY_ROLE, _list),
-    Route("GET", "users/{user}", "users.list", _get, on_user),
-    Route("PUT", "users/{user}", "users.set", _put, on_user, audits_body=False),
-    Route("DELETE", "users/{user}", "users.set", _delete, on_user),
+    Route("GET", "whoami", ops.ANY_ROLE, _whoami),
+    Route("GET", "users", ops.ANY_ROLE, _list),
+    Route("GET", "users/{user}", ops.Users.get, _get, on_user),
+    Route("PUT", "users/{user}", ops.Users.create, _put, on_user, audits_body=False),
+    Route("DELETE", "users/{user}", ops.Users.delete, _delete, on_user),
 )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 from broker.access.rules import Resource
@@ -11,7 +10,6 @@ from broker.features.queues.routing.policies import CLASSIC, Defaults
 from broker.protocols.http.rabbitmq.connections import close_all, connections_of
 from broker.protocols.http.rabbitmq.listing import listed
 from broker.protocols.http.rabbitmq.route import (
-    ANY_ROLE,
     Call,
     Json,
     Reply,
@@ -19,8 +17,9 @@ from broker.protocols.http.rabbitmq.route import (
     list_routes,
     stored,
 )
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.values import virtual_host_of
-from magnetar.errors import NotSupported, ResourceExists, ResourceNotFound, Unauthorized
+from magnetar.errors import NotSupported, ResourceNotFound
 from tenants.labels import Labels
 
 NOT_STORED: Final = ("tracing", "protected_from_deletion")
@@ -57,40 +56,15 @@ async def _put(call: Call) -> Reply:
     if given := [name for name in NOT_STORED if call.body.get(name) not in _UNSET]:
         raise NotSupported(f"a virtual host has no {given[0]}; leave it out")
     kind = call.field("default_queue_type", "").replace("undefined", "")
-    Defaults(kind).check()
     labels = Labels(call.field("description", ""), call.tags())
-    call.api.labels.check(labels)
-    tenant, name = call.namespace.split("/")
-    try:
-        await call.api.tenants.create_namespace(tenant, name)
-    except ResourceExists:
-        if labels != await call.api.labels.get(call.namespace):
-            resource = Resource.named(namespace=call.namespace)
-            await call.broker.access.check(call.principal, "namespaces.update", resource)
-        await _set_queue_type(call, kind)
-        await call.api.labels.set(call.namespace, labels)
-        return stored(is_new=False)
-    try:
-        await _set_queue_type(call, kind)
-    except (NotSupported, Unauthorized):  # a refused call changes nothing
-        await call.api.namespace_deletion.delete(tenant, name)
-        raise
-    await call.api.labels.set(call.namespace, labels)
-    return stored(is_new=True)
-
-
-async def _set_queue_type(call: Call, kind: str) -> None:
-    if kind:
-        defaults = await call.api.exchanges.defaults(call.namespace)
-        if kind != (defaults.queue_type or CLASSIC):
-            await call.api.exchanges.set_defaults(
-                call.namespace, replace(defaults, queue_type=kind)
-            )
+    return stored(is_new=await call.api.namespace_creation.declare(call.namespace, labels, kind))
 
 
 async def _delete(call: Call) -> None:
     tenant, name = call.namespace.split("/")
     connections = await connections_of(call, needs_all=True)
+    if connections:  # a refusal must come before the deletion
+        await call.permit(ops.ClientConnections.close, Resource(tenant))
     await call.api.namespace_deletion.delete(tenant, name, with_queues=True)
     await close_all(call, connections)
 
@@ -101,9 +75,9 @@ async def _limits(call: Call) -> list[Json]:
 
 
 ROUTES: Final = (
-    Route("GET", "vhosts", ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}", "exchanges.list", _get),
-    Route("PUT", "vhosts/{vhost}", "namespaces.create", _put),
-    Route("DELETE", "vhosts/{vhost}", "namespaces.delete", _delete),
-    *list_routes("vhost-limits", "exchanges.list", _limits),
+    Route("GET", "vhosts", ops.ANY_ROLE, _list),
+    Route("GET", "vhosts/{vhost}", ops.QueueLists.topology, _get),
+    Route("PUT", "vhosts/{vhost}", ops.NamespaceCreation.declare, _put),
+    Route("DELETE", "vhosts/{vhost}", ops.NamespaceDeletion.delete, _delete),
+    *list_routes("vhost-limits", ops.Exchanges.exchanges, _limits),
 )

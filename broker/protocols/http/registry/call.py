@@ -11,7 +11,7 @@ from broker.schemas.confluent.conversion import Submitted
 from broker.schemas.confluent.errors import Code, Missing, Refused
 from broker.schemas.confluent.subjects import LATEST, Subjects
 from broker.service.administration.limits import BODY_VALUES, REQUEST_ITEMS
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
 from metadata.schema_ids import MAX_ID

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
-from broker.access.rules import FIND_SCHEMA, GET_SCHEMA, REGISTER_SCHEMA
 from broker.protocols.http.registry.call import Call
-from broker.schemas.confluent import changes
 from broker.schemas.confluent.conversion import CONFLUENT_TYPES, TYPES, text_of
 from broker.schemas.confluent.errors import Code, Missing, Refused
-from broker.schemas.confluent.names import ALL_CONTEXTS, DEFAULT_CONTEXT, topic_of
-from broker.schemas.confluent.registration import Registrar
-from broker.schemas.confluent.settings import POLICY, level_name, parse_level, parse_mode
+from broker.schemas.confluent.names import ALL_CONTEXTS, DEFAULT_CONTEXT
+from broker.schemas.confluent.settings import level_name, parse_level, parse_mode
 from broker.schemas.confluent.subjects import Version, pick
+from broker.service.administration import operations as ops
 from magnetar.abridge import quoted
 from metadata.schema_ids import IdentifiedSchema
 
@@ -26,9 +24,8 @@ class Route(NamedTuple):
 
     method: str
     path: str
-    operation: str
+    operation: ops.Declared
     handler: Callable[[Call], Awaitable[object]]
-    is_audited: bool = False
 
 
 class Text(NamedTuple):
@@ -158,25 +155,31 @@ async def _register(call: Call) -> object:
     schema_id, number = call.optional_number("id"), call.optional_number("version")
     # A migration copies the references of deleted versions too.
     schema = await call.subjects.resolve(call.submitted(), deleted=schema_id is not None)
-    version = await Registrar(call.subjects, call.subject).register(schema, schema_id, number)
+    version = await call.api.subjects.register(
+        call.subjects, call.subject, schema, schema_id, number
+    )
     return {"id": (await call.subjects.described(version))[0]}
 
 
 async def _check(call: Call) -> object:
     number, is_verbose = call.version if "version" in call.path else None, call.flag("verbose")
     schema = await call.subjects.resolve(call.submitted())
-    conflict = await Registrar(call.subjects, call.subject).conflict(schema, number)
+    conflict = await call.api.subjects.conflict(call.subjects, call.subject, schema, number)
     messages = {"messages": [conflict] if conflict else []} if is_verbose else {}
     return {"is_compatible": not conflict, **messages}
 
 
 async def _delete_subject(call: Call) -> object:
-    return await changes.delete(call.subjects, call.subject, None, call.flag("permanent"))
+    return await call.api.subjects.delete(
+        call.subjects, call.subject, None, permanent=call.flag("permanent")
+    )
 
 
 async def _delete_version(call: Call) -> object:
     return (
-        await changes.delete(call.subjects, call.subject, call.version, call.flag("permanent"))
+        await call.api.subjects.delete(
+            call.subjects, call.subject, call.version, permanent=call.flag("permanent")
+        )
     )[0]
 
 
@@ -196,25 +199,14 @@ async def _put_config(call: Call) -> object:
         if value and name not in ("compatibility", "compatibilityLevel", "normalize"):
             raise Refused(Code.INVALID_COMPATIBILITY, f"{quoted(name)} is not supported; omit it")
     level = parse_level(call.body.get("compatibility") or call.body.get("compatibilityLevel"))
-    await _set_level(call, level.value)
+    await call.api.subjects.set_level(call.subjects, call.target, level.value)
     return {"compatibility": level_name(level)}
 
 
 async def _delete_config(call: Call) -> object:
     before = await _get_config(call)
-    await _set_level(call, None)
+    await call.api.subjects.set_level(call.subjects, call.target, None)
     return before
-
-
-async def _set_level(call: Call, level: str | None) -> None:
-    await call.subjects.check_not_read_only(call.target)
-    if call.target is None:
-        tenant, namespace = call.subjects.namespace.tenant, call.subjects.namespace.namespace
-        await call.api.tenants.change_namespace_policies(tenant, namespace, {POLICY: level})
-    elif topic := topic_of(call.target):
-        await call.api.tenants.change_topic_policies(topic, {POLICY: level})
-    else:
-        await changes.store_level(call.subjects, call.target, level or "")
 
 
 async def _get_mode(call: Call) -> object:
@@ -228,13 +220,13 @@ async def _get_mode(call: Call) -> object:
 
 async def _put_mode(call: Call) -> object:
     mode = parse_mode(call.body.get("mode"))
-    await changes.set_mode(call.subjects, call.target, mode, call.flag("force"))
+    await call.api.subjects.set_mode(call.subjects, call.target, mode, force=call.flag("force"))
     return {"mode": mode}
 
 
 async def _delete_mode(call: Call) -> object:
     before = await _get_mode(call)
-    await changes.set_mode(call.subjects, call.target, None)
+    await call.api.subjects.set_mode(call.subjects, call.target, None)
     return before
 
 
@@ -243,25 +235,25 @@ _SUBJECT: Final = "subjects/{subject}"
 _VERSION: Final = "subjects/{subject}/versions/{version}"
 
 ROUTES: Final = (
-    Route("GET", "", FIND_SCHEMA, _root),
-    Route("GET", "contexts", FIND_SCHEMA, _contexts),
-    Route("GET", "schemas/types", FIND_SCHEMA, _types),
-    Route("GET", "schemas", GET_SCHEMA, _list_schemas),
-    Route("GET", _ID, FIND_SCHEMA, _get_id),
-    Route("GET", f"{_ID}/schema", FIND_SCHEMA, _get_id_text),
-    Route("GET", f"{_ID}/subjects", FIND_SCHEMA, _subjects_of_id),
-    Route("GET", f"{_ID}/versions", FIND_SCHEMA, _versions_of_id),
-    Route("GET", "subjects", GET_SCHEMA, _list_subjects),
-    Route("POST", _SUBJECT, GET_SCHEMA, _lookup),
-    Route("DELETE", _SUBJECT, "schemas.delete", _delete_subject, True),
-    Route("GET", f"{_SUBJECT}/versions", GET_SCHEMA, _list_versions),
-    Route("POST", f"{_SUBJECT}/versions", REGISTER_SCHEMA, _register, True),
-    Route("GET", _VERSION, GET_SCHEMA, _get_version),
-    Route("DELETE", _VERSION, "schemas.delete", _delete_version, True),
-    Route("GET", f"{_VERSION}/schema", GET_SCHEMA, _get_version_text),
-    Route("GET", f"{_VERSION}/referencedby", GET_SCHEMA, _referenced_by),
-    Route("POST", f"compatibility/{_SUBJECT}/versions", "schemas.check", _check),
-    Route("POST", f"compatibility/{_VERSION}", "schemas.check", _check),
+    Route("GET", "", ops.Schemas.list, _root),
+    Route("GET", "contexts", ops.Schemas.list, _contexts),
+    Route("GET", "schemas/types", ops.Schemas.list, _types),
+    Route("GET", "schemas", ops.Schemas.get, _list_schemas),
+    Route("GET", _ID, ops.Schemas.list, _get_id),
+    Route("GET", f"{_ID}/schema", ops.Schemas.list, _get_id_text),
+    Route("GET", f"{_ID}/subjects", ops.Schemas.list, _subjects_of_id),
+    Route("GET", f"{_ID}/versions", ops.Schemas.list, _versions_of_id),
+    Route("GET", "subjects", ops.Schemas.get, _list_subjects),
+    Route("POST", _SUBJECT, ops.Schemas.get, _lookup),
+    Route("DELETE", _SUBJECT, ops.SchemaSubjects.delete, _delete_subject),
+    Route("GET", f"{_SUBJECT}/versions", ops.Schemas.get, _list_versions),
+    Route("POST", f"{_SUBJECT}/versions", ops.SchemaSubjects.register, _register),
+    Route("GET", _VERSION, ops.Schemas.get, _get_version),
+    Route("DELETE", _VERSION, ops.SchemaSubjects.delete, _delete_version),
+    Route("GET", f"{_VERSION}/schema", ops.Schemas.get, _get_version_text),
+    Route("GET", f"{_VERSION}/referencedby", ops.Schemas.get, _referenced_by),
+    Route("POST", f"compatibility/{_SUBJECT}/versions", ops.SchemaSubjects.conflict, _check),
+    Route("POST", f"compatibility/{_VERSION}", ops.SchemaSubjects.conflict, _check),
     *(
         route
         for name, get, put, delete in (
@@ -270,9 +262,9 @@ ROUTES: Final = (
         )
         for path in (name, f"{name}/{{subject}}")
         for route in (
-            Route("GET", path, GET_SCHEMA, get),
-            Route("PUT", path, "schemas.configure", put, True),
-            Route("DELETE", path, "schemas.configure", delete, True),
+            Route("GET", path, ops.Schemas.get, get),
+            Route("PUT", path, ops.SchemaSubjects.set_level, put),
+            Route("DELETE", path, ops.SchemaSubjects.set_level, delete),
         )
     ),
 )

@@ -18,7 +18,7 @@ from broker.protocols.http.registry.call import Call, parsed_body
 from broker.protocols.http.registry.routes import ROUTES, Route, Text
 from broker.schemas.confluent.errors import Code, Missing, Refused
 from broker.schemas.confluent.names import checked_subject, resource_of
-from broker.schemas.confluent.subjects import Subjects
+from broker.service.administration import operations as ops
 from broker.service.administration.requests import AuditEntry
 from magnetar.errors import (
     IncompatibleSchema,
@@ -66,12 +66,13 @@ async def _result(request: web.Request, context: HandlerContext) -> object:
     check_name(namespace, "namespace")
     subject = checked_subject(tenant, namespace, path["subject"]) if "subject" in path else None
     resource = Resource(tenant, namespace) if subject is None else resource_of(subject)
+    operation = ops.operation_of(route.operation)
     body: dict[str, Any] = {}
 
     async def read_and_describe() -> AuditEntry | None:
         if route.method in ("POST", "PUT"):
             body.update(parsed_body(await _content(request)))
-        if not route.is_audited:
+        if not operation.is_audited:
             return None
         shown = json.dumps(body) if route.method == "PUT" else ""
         return AuditEntry(f"{route.method} {request.rel_url}", shortened(shown))
@@ -80,9 +81,9 @@ async def _result(request: web.Request, context: HandlerContext) -> object:
     async with context.administration.request(
         principal, route.operation, resource, audit=read_and_describe
     ) as api:
-        if route.operation != FIND_SCHEMA:  # any role may call those, and must not learn of tenants
+        if operation.name != FIND_SCHEMA:  # any role may call those, and must not learn of tenants
             await api.policies.of_namespace(tenant, namespace)
-        subjects = Subjects(api.subjects, tenant, namespace)
+        subjects = api.subjects.of(tenant, namespace)
         return await route.handler(Call(api, subjects, subject, path, request.query, body))
 
 

@@ -8,6 +8,7 @@ from typing import Final
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.access_values import AccessExplanation, AccessQuestion
 from magnetar.admin.role_values import RoleList, RoleSummary
 from magnetar.admin.values import Refusal
@@ -64,20 +65,20 @@ class RoleAccess(Model):
     permissions: list[HeldPermission]
 
 
-@ROUTES.add("GET", f"{ACCESS}/revoked", "access.list")
+@ROUTES.add("GET", f"{ACCESS}/revoked", ops.Access.revoked_tokens)
 async def _revoked(call: Call) -> dict[str, TokenExpiry]:
     """List the revoked tokens by id."""
     found = await call.administration.access.revoked_tokens()
     return {one.token_id: TokenExpiry(expires_ms=one.expires_ms) for one in found}
 
 
-@ROUTES.add("PUT", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke", query=TokenExpiry)
+@ROUTES.add("PUT", f"{ACCESS}/revoked/{{tokenId}}", ops.Access.revoke_token, query=TokenExpiry)
 async def _revoke(call: Call) -> None:
     """Revoke a token."""
     await call.administration.access.revoke_token(call.path["tokenId"], call.query.expires_ms)
 
 
-@ROUTES.add("DELETE", f"{ACCESS}/revoked/{{tokenId}}", "access.revoke")
+@ROUTES.add("DELETE", f"{ACCESS}/revoked/{{tokenId}}", ops.Access.restore_token)
 async def _restore(call: Call) -> None:
     """Restore a revoked token."""
     token_id, revoked = call.path["tokenId"], await _revoked(call)
@@ -86,23 +87,23 @@ async def _restore(call: Call) -> None:
         raise ResourceNotFound(f"token {token_id} is not revoked; check its id")
 
 
-@ROUTES.add("GET", "{scope}/refused", "access.refusals", scopes=SCOPES)
+@ROUTES.add("GET", "{scope}/refused", ops.Access.refusals, scopes=SCOPES)
 async def _refused(call: Call) -> list[Refusal]:
     """List the clients that were refused in {scope}, or would be refused in enforce mode."""
     return list(await call.administration.access.refusals(call.path.get("tenant", "")))
 
 
-@ROUTES.add("GET", "{scope}/roles", "permissions.list", scopes=SCOPES, query=PageQuery)
+@ROUTES.add("GET", "{scope}/roles", ops.Roles.list, scopes=SCOPES, query=PageQuery)
 async def _roles(call: Call) -> RoleList:
     """List the stored users and the roles with permissions in {scope}."""
-    roles = call.administration.access.roles
+    roles = call.administration.roles
     return await roles.list(call.path.get("tenant", ""), call.query.request())
 
 
-@ROUTES.add("GET", "{scope}/permissions", "permissions.list", scopes=SCOPES, query=NamedUser)
+@ROUTES.add("GET", "{scope}/permissions", ops.Roles.get, scopes=SCOPES, query=NamedUser)
 async def _permissions(call: Call) -> RoleAccess:
     """List the permissions that apply to a user in {scope}."""
-    found = await call.administration.access.roles.get(call.path.get("tenant", ""), call.query.user)
+    found = await call.administration.roles.get(call.path.get("tenant", ""), call.query.user)
     held = [
         HeldPermission(place=x.place, holder=x.holder, direct=x.direct, description=str(x))
         for x in found.permissions
@@ -110,7 +111,7 @@ async def _permissions(call: Call) -> RoleAccess:
     return RoleAccess.model_validate({"summary": asdict(found.summary), "permissions": held})
 
 
-@ROUTES.add("GET", f"{TENANT_ACCESS}/explanation", "permissions.list", query=UserQuestion)
+@ROUTES.add("GET", f"{TENANT_ACCESS}/explanation", ops.Access.explain, query=UserQuestion)
 async def _explain(call: Call) -> AccessExplanation:
     """Say why a user may or may not do something in a tenant."""
     query = call.query

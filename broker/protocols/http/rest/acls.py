@@ -9,6 +9,7 @@ from pydantic import ConfigDict
 
 from broker.protocols.http.rest.models import ListOf, Model, Name
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.errors import InvalidArgument
 
@@ -55,7 +56,7 @@ class RolePatterns(Model):
     read: str
 
 
-@ROUTES.add("GET", PATTERNS, "permissions.list")
+@ROUTES.add("GET", PATTERNS, ops.PatternPermissions.list)
 async def _list_patterns(call: Call) -> dict[str, RolePatterns]:
     """List the pattern permissions of a namespace."""
     return {
@@ -64,33 +65,33 @@ async def _list_patterns(call: Call) -> dict[str, RolePatterns]:
     }
 
 
-@ROUTES.add("PUT", PATTERNS + "/{role}", "permissions.set", body=RolePatterns)
+@ROUTES.add("PUT", PATTERNS + "/{role}", ops.PatternPermissions.set, body=RolePatterns)
 async def _set_patterns(call: Call) -> None:
     """Replace a role's pattern permission."""
     permission = PatternPermission(call.path["role"], **dict(call.body))
     await call.administration.pattern_permissions.set(call.namespace, permission)
 
 
-@ROUTES.add("DELETE", PATTERNS + "/{role}", "permissions.set")
+@ROUTES.add("DELETE", PATTERNS + "/{role}", ops.PatternPermissions.delete)
 async def _delete_patterns(call: Call) -> None:
     """Delete a role's pattern permission."""
     await call.administration.pattern_permissions.delete(call.namespace, call.path["role"])
 
 
-@ROUTES.add("GET", ACLS, "acls.list", query=AclQuery)
+@ROUTES.add("GET", ACLS, ops.Acls.list, query=AclQuery)
 async def _list(call: Call) -> list[AclBinding]:
     """List the ACLs of a namespace."""
     found = await call.administration.acls.list(call.namespace, AclFilter(**dict(call.query)))
     return [AclBinding(**asdict(one)) for one in found]
 
 
-@ROUTES.add("POST", ACLS, "acls.set", body=ListOf[AclBinding])
+@ROUTES.add("POST", ACLS, ops.Acls.create, body=ListOf[AclBinding])
 async def _create(call: Call) -> None:
     """Create ACLs."""
     await call.administration.acls.create(call.namespace, [Acl(**dict(x)) for x in call.body])
 
 
-@ROUTES.add("DELETE", ACLS, "acls.set", query=AclQuery)
+@ROUTES.add("DELETE", ACLS, ops.Acls.delete, query=AclQuery)
 async def _delete(call: Call) -> list[AclBinding]:
     """Delete the ACLs that match a filter, and return them."""
     if (wanted := AclFilter(**dict(call.query))) == AclFilter():

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Final
 
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.errors import SubscriptionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 
@@ -17,7 +18,7 @@ NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
 async def _topics(call: Call) -> AsyncIterator[str]:
     page = ""
     while True:
-        found = await call.administration.topics.topics.list(call.namespace, page=page)
+        found = await call.administration.topics.list(call.namespace, page=page)
         for topic in found.topics:
             yield topic.name
         page = found.next_page
@@ -33,7 +34,7 @@ async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
     wanted = call.path.get("subscription")
     async for topic in _topics(call):
         try:
-            names = await call.administration.topics.subscriptions.list(topic)
+            names = await call.administration.subscriptions.list(topic)
         except TopicNotFound:  # deleted meanwhile
             continue
         for name in names:
@@ -41,36 +42,36 @@ async def _subscriptions(call: Call) -> AsyncIterator[tuple[str, str]]:
                 yield topic, name
 
 
-@ROUTES.add("PUT", f"{NAMESPACE}/unload", "topics.unload")
+@ROUTES.add("PUT", f"{NAMESPACE}/unload", ops.Topics.unload)
 async def _unload(call: Call) -> None:
     """Unload all topics of a namespace."""
     async for topic in _topics(call):
         if TopicName.parse(topic).persistent:
             with contextlib.suppress(TopicNotFound):
-                await call.administration.topics.topics.unload(topic)
+                await call.administration.topics.unload(topic)
 
 
-@ROUTES.add("POST", f"{NAMESPACE}/clearBacklog", "subscriptions.clear_backlog")
+@ROUTES.add("POST", f"{NAMESPACE}/clearBacklog", ops.Subscriptions.clear_backlog)
 @ROUTES.add(
     "POST",
     f"{NAMESPACE}/clearBacklog/{{subscription}}",
-    "subscriptions.clear_backlog",
+    ops.Subscriptions.clear_backlog,
     summary="Clear the backlog of one subscription on all topics of a namespace",
 )
 async def _clear(call: Call) -> None:
     """Clear the backlog of all subscriptions in a namespace."""
     async for topic, subscription in _subscriptions(call):
         try:
-            await call.administration.topics.subscriptions.clear_backlog(topic, subscription)
+            await call.administration.subscriptions.clear_backlog(topic, subscription)
         except (SubscriptionNotFound, TopicNotFound):
             continue
 
 
-@ROUTES.add("POST", f"{NAMESPACE}/unsubscribe/{{subscription}}", "subscriptions.delete")
+@ROUTES.add("POST", f"{NAMESPACE}/unsubscribe/{{subscription}}", ops.Subscriptions.delete)
 async def _unsubscribe(call: Call) -> None:
     """Delete a subscription from all topics of a namespace."""
     async for topic, subscription in _subscriptions(call):
         try:
-            await call.administration.topics.subscriptions.delete(topic, subscription)
+            await call.administration.subscriptions.delete(topic, subscription)
         except (SubscriptionNotFound, TopicNotFound):
             continue

@@ -7,6 +7,7 @@ from typing import Final
 
 from broker.protocols.http.rest.models import Count, Model, Name
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.backup_values import BackupList, BackupRun, BackupStatus, TopicRestore
 
 ROUTES: Final = RouteTable()
@@ -41,7 +42,7 @@ class RestoreOptions(Model):
 @ROUTES.add(
     "POST",
     "/admin/v2/backups/restore",
-    "backups.restore",
+    ops.Backups.restore_topic,
     body=RestoreOptions,
     in_use=HTTPStatus.CONFLICT,
 )
@@ -50,13 +51,13 @@ async def _restore(call: Call) -> TopicRestore:
     return await call.administration.backups.restore_topic(**dict(call.body))
 
 
-@ROUTES.add("GET", "/admin/v2/backups/restore", "backups.list")
+@ROUTES.add("GET", "/admin/v2/backups/restore", ops.Backups.restore_status)
 async def _restore_status(call: Call) -> TopicRestore:
     """Get the progress or the result of the last restore of a topic."""
     return await call.administration.backups.restore_status()
 
 
-@ROUTES.add("GET", "/admin/v2/backups", "backups.list")
+@ROUTES.add("GET", "/admin/v2/backups", ops.Backups.list)
 async def _list(call: Call) -> BackupList:
     """List the cluster's backups in the store."""
     return await call.administration.backups.list()
@@ -65,7 +66,7 @@ async def _list(call: Call) -> BackupList:
 @ROUTES.add(
     "POST",
     "/admin/v2/backups",
-    "backups.start",
+    ops.Backups.start,
     body=BackupOptions | None,
     in_use=HTTPStatus.CONFLICT,
 )
@@ -75,13 +76,13 @@ async def _start(call: Call) -> BackupRun:
     return await call.administration.backups.start(full=options.full, keep=options.keep)
 
 
-@ROUTES.add("GET", "/admin/v2/backups/status", "backups.list")
+@ROUTES.add("GET", "/admin/v2/backups/status", ops.Backups.status)
 async def _status(call: Call) -> BackupStatus:
     """Get the progress or the result of the last backup."""
     return await call.administration.backups.status()
 
 
-@ROUTES.add("POST", "/admin/v2/backups/cancel", "backups.cancel", query=BackupChoice)
+@ROUTES.add("POST", "/admin/v2/backups/cancel", ops.Backups.cancel, query=BackupChoice)
 async def _cancel(call: Call) -> BackupRun:
     """Ask the running backup to stop."""
     return await call.administration.backups.cancel(call.query.backup_id)

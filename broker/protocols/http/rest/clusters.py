@@ -10,6 +10,7 @@ from broker.protocols.http.rest.fields import ANY_VALUE, Defaults
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.protocols.http.rest.urls import urls_of
+from broker.service.administration import operations as ops
 from magnetar.errors import InvalidArgument, ResourceNotFound
 
 ROUTES: Final = RouteTable()
@@ -75,13 +76,13 @@ def check_own_name(call: Call) -> None:
         raise ResourceNotFound(f"wrong cluster name {name}: this cluster is called {own_name}")
 
 
-@ROUTES.add("GET", "/admin/v2/clusters", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/clusters", ops.Clusters.list)
 async def cluster_names(call: Call) -> list[str]:
     """List this cluster, followed by its peers."""
     return [one.name for one in await call.administration.clusters.list()]
 
 
-@ROUTES.add("GET", CLUSTER, "cluster.get")
+@ROUTES.add("GET", CLUSTER, ops.Members.registrations)
 async def _cluster(call: Call) -> Cluster:
     """Get the URLs of a cluster."""
     for one in await call.administration.clusters.list():
@@ -123,19 +124,19 @@ def _fields(peer: Peer) -> dict[str, str]:
     return {name: value for name, value in given.items() if value is not None}
 
 
-@ROUTES.add("PUT", CLUSTER, "clusters.change", body=Peer)
+@ROUTES.add("PUT", CLUSTER, ops.Clusters.create, body=Peer)
 async def _create(call: Call) -> None:
     """Register a peer."""
     await call.administration.clusters.create(call.path["cluster"], _fields(call.body))
 
 
-@ROUTES.add("POST", CLUSTER, "clusters.change", body=Peer)
+@ROUTES.add("POST", CLUSTER, ops.Clusters.update, body=Peer)
 async def _update(call: Call) -> None:
     """Change the connection settings of a peer."""
     await call.administration.clusters.update(call.path["cluster"], _fields(call.body))
 
 
-@ROUTES.add("DELETE", CLUSTER, "clusters.change")
+@ROUTES.add("DELETE", CLUSTER, ops.Clusters.delete)
 async def _delete(call: Call) -> None:
     """Remove a peer."""
     await call.administration.clusters.delete(call.path["cluster"])
@@ -144,7 +145,7 @@ async def _delete(call: Call) -> None:
 @ROUTES.add(
     "POST",
     "/admin/v2/namespaces/{tenant}/{namespace}/failover",
-    "clusters.failover",
+    ops.Failover.step,
     query=FailoverTarget,
 )
 async def _fail_over(call: Call) -> FailoverStep:

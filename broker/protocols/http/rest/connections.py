@@ -7,6 +7,7 @@ from typing import Final
 from broker.protocols.http.rest.models import Model
 from broker.protocols.http.rest.paging import PageQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import ConnectionFilter
 from magnetar.admin.connection_values import ClosedConnections, ConnectionInfo, ConnectionList
 
@@ -30,7 +31,9 @@ class ConnectedUser(Model):
     user: str
 
 
-@ROUTES.add("GET", "{scope}/connections", "connections.list", scopes=SCOPES, query=ConnectionQuery)
+@ROUTES.add(
+    "GET", "{scope}/connections", ops.ClientConnections.list, scopes=SCOPES, query=ConnectionQuery
+)
 async def _list(call: Call) -> ConnectionList:
     """List the connections to {scope}."""
     query = call.query
@@ -40,14 +43,16 @@ async def _list(call: Call) -> ConnectionList:
     return await call.administration.connections.list(wanted, query.request(), query.after)
 
 
-@ROUTES.add("GET", "{scope}/connections/{connection}", "connections.list", scopes=SCOPES)
+@ROUTES.add("GET", "{scope}/connections/{connection}", ops.ClientConnections.get, scopes=SCOPES)
 async def _get(call: Call) -> ConnectionInfo:
     """Get a connection to {scope}."""
     tenant = call.path.get("tenant", "")
     return await call.administration.connections.get(tenant, call.path["connection"])
 
 
-@ROUTES.add("DELETE", "{scope}/connections/{connection}", "connections.close", scopes=SCOPES)
+@ROUTES.add(
+    "DELETE", "{scope}/connections/{connection}", ops.ClientConnections.close, scopes=SCOPES
+)
 async def _close(call: Call) -> None:
     """Close a connection to {scope}."""
     await call.administration.connections.close(
@@ -56,7 +61,11 @@ async def _close(call: Call) -> None:
 
 
 @ROUTES.add(
-    "DELETE", "{scope}/connections", "connections.close", scopes=SCOPES, query=ConnectedUser
+    "DELETE",
+    "{scope}/connections",
+    ops.ClientConnections.close_user,
+    scopes=SCOPES,
+    query=ConnectedUser,
 )
 async def _close_user(call: Call) -> ClosedConnections:
     """Close a user's connections to {scope}."""

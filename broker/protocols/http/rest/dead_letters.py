@@ -10,6 +10,7 @@ from broker.api.requests import RedriveRequest
 from broker.protocols.http.rest.messages import position_of
 from broker.protocols.http.rest.models import Model, Position
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from magnetar.dead_letter import REDRIVE, DeadLetter
 
@@ -69,13 +70,13 @@ class Letter(Model):
 @ROUTES.add(
     "GET",
     "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/deadLetters",
-    "subscriptions.peek",
+    ops.Subscriptions.peek,
     query=Oldest,
     subscription=lambda query, _body: query.subscription,
 )
 async def _list(call: Call) -> list[Letter]:
     """List the oldest dead letters that have not been redriven."""
-    found = await call.administration.topics.subscriptions.peek(
+    found = await call.administration.subscriptions.peek(
         call.topic, call.query.subscription, call.query.max_messages
     )
     return [
@@ -95,15 +96,14 @@ async def _list(call: Call) -> list[Letter]:
 @ROUTES.add(
     "POST",
     "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/redrive",
-    "topics.redrive",
+    ops.DeadLetters.redrive,
     body=Redrive | None,
     subscription=lambda _query, body: (body or Redrive()).subscription,
 )
 async def _redrive(call: Call) -> Redriven:
     """Redrive messages from a dead-letter topic; repeat until none are moved."""
     wanted: Redrive = call.body or Redrive()
-    done = await call.broker.redrive_everywhere(
-        call.principal,
+    done = await call.administration.dead_letters.redrive(
         RedriveRequest(
             call.topic,
             wanted.subscription,

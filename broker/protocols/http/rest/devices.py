@@ -9,6 +9,7 @@ from typing import Final
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.paging import PageQuery, ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin import device_values
 from magnetar.admin.device_values import Device, DeviceList
 from magnetar.admin.pages import DEFAULT_LIMIT
@@ -81,7 +82,7 @@ def _message(found: device_values.RetainedMessage) -> RetainedMessage:
     return RetainedMessage(**asdict(found) | {"payload": None} | payload)
 
 
-@ROUTES.add("GET", "/admin/v2/devices", "devices.list", query=DeviceQuery)
+@ROUTES.add("GET", "/admin/v2/devices", ops.Devices.list, query=DeviceQuery)
 async def _list(call: Call) -> DeviceList:
     """List MQTT sessions."""
     query = call.query
@@ -94,27 +95,27 @@ async def _list(call: Call) -> DeviceList:
     )
 
 
-@ROUTES.add("GET", _SESSION, "devices.get", query=PageQuery)
+@ROUTES.add("GET", _SESSION, ops.Devices.get, query=PageQuery)
 async def _get(call: Call) -> Device:
     """Describe an MQTT session."""
     devices, page = call.administration.devices, call.query.request()
     return await devices.get(call.path["clientId"], topic=call.topic, page=page)
 
 
-@ROUTES.add("DELETE", f"{_SESSION}/connection", "devices.close")
+@ROUTES.add("DELETE", f"{_SESSION}/connection", ops.Devices.disconnect)
 async def _disconnect(call: Call) -> None:
     """Disconnect an MQTT client."""
     await call.administration.devices.disconnect(call.path["clientId"], topic=call.topic)
 
 
-@ROUTES.add("DELETE", _SESSION, "devices.close")
+@ROUTES.add("DELETE", _SESSION, ops.Devices.end_session)
 async def _end_session(call: Call) -> EndedSession:
     """End an MQTT session, and drop its backlog."""
     backlog = await call.administration.devices.end_session(call.path["clientId"], topic=call.topic)
     return EndedSession(backlog_messages=backlog)
 
 
-@ROUTES.add("GET", f"{_TOPIC}/retained", "retained.read", query=RetainedQuery)
+@ROUTES.add("GET", f"{_TOPIC}/retained", ops.Devices.list_retained, query=RetainedQuery)
 async def _list_retained(call: Call) -> RetainedPage:
     """List or search retained messages."""
     query = call.query
@@ -132,14 +133,14 @@ async def _list_retained(call: Call) -> RetainedPage:
     return RetainedPage(nodes=nodes, next_after=found.next_after, problem=found.problem)
 
 
-@ROUTES.add("GET", _RETAINED, "retained.read")
+@ROUTES.add("GET", _RETAINED, ops.Devices.get_retained)
 async def _get_retained(call: Call) -> RetainedMessage:
     """Read a retained message."""
     devices = call.administration.devices
     return _message(await devices.get_retained(call.path["mqttTopic"], topic=call.topic))
 
 
-@ROUTES.add("DELETE", _RETAINED, "retained.delete")
+@ROUTES.add("DELETE", _RETAINED, ops.Devices.delete_retained)
 async def _delete_retained(call: Call) -> None:
     """Delete a retained message."""
     await call.administration.devices.delete_retained(call.path["mqttTopic"], topic=call.topic)

@@ -9,10 +9,10 @@ from typing import Any, Final, Literal
 
 from pydantic import Field
 
-from broker.access.rules import PRODUCE
 from broker.protocols.http.rest.models import Count, MapOf, Model
 from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.exchange_values import (
     BindingInfo,
     ExchangeInfo,
@@ -199,21 +199,21 @@ class QueueDefaultSettings(Model):
     consumer_timeout_ms: Count | None = None
 
 
-@ROUTES.add("GET", EXCHANGES, "exchanges.list", query=TopologyPage)
+@ROUTES.add("GET", EXCHANGES, ops.Exchanges.exchanges, query=TopologyPage)
 async def _exchanges(call: Call) -> ExchangeList:
     """List the exchanges."""
     found, page = await call.administration.exchanges.exchanges(call.namespace, call.query.page)
     return ExchangeList(exchanges=[Exchange(**asdict(one)) for one in found], next_page=page)
 
 
-@ROUTES.add("GET", EXCHANGE, "exchanges.get")
+@ROUTES.add("GET", EXCHANGE, ops.Exchanges.exchange)
 async def _exchange(call: Call) -> Exchange:
     """Get an exchange."""
     found = await call.administration.exchanges.exchange(call.namespace, call.path["exchange"])
     return Exchange(**asdict(found))
 
 
-@ROUTES.add("PUT", EXCHANGE, "exchanges.declare", body=ExchangeSettings | None)
+@ROUTES.add("PUT", EXCHANGE, ops.Exchanges.create_exchange, body=ExchangeSettings | None)
 async def _create_exchange(call: Call) -> None:
     """Create an exchange, unless an equal one exists."""
     info = ExchangeInfo(call.path["exchange"], **dict(call.body or ExchangeSettings()))
@@ -221,7 +221,11 @@ async def _create_exchange(call: Call) -> None:
 
 
 @ROUTES.add(
-    "DELETE", EXCHANGE, "exchanges.delete", query=ExchangeConditions, in_use=HTTPStatus.CONFLICT
+    "DELETE",
+    EXCHANGE,
+    ops.Exchanges.delete_exchange,
+    query=ExchangeConditions,
+    in_use=HTTPStatus.CONFLICT,
 )
 async def _delete_exchange(call: Call) -> None:
     """Delete an exchange with its bindings."""
@@ -230,28 +234,30 @@ async def _delete_exchange(call: Call) -> None:
     )
 
 
-@ROUTES.add("GET", "/admin/v2/bindings/{tenant}/{namespace}", "exchanges.list", query=TopologyPage)
+@ROUTES.add(
+    "GET", "/admin/v2/bindings/{tenant}/{namespace}", ops.Exchanges.bindings, query=TopologyPage
+)
 async def _bindings(call: Call) -> BindingList:
     """List the bindings."""
     found, page = await call.administration.exchanges.bindings(call.namespace, call.query.page)
     return BindingList(bindings=[Binding(**asdict(one)) for one in found], next_page=page)
 
 
-@ROUTES.add("POST", EXCHANGE + "/bind", "exchanges.bind", body=BindingTarget)
+@ROUTES.add("POST", EXCHANGE + "/bind", ops.Exchanges.bind, body=BindingTarget)
 async def _bind(call: Call) -> None:
     """Add a binding."""
     info = BindingInfo(call.path["exchange"], **dict(call.body))
     await call.administration.exchanges.bind(call.namespace, info)
 
 
-@ROUTES.add("POST", EXCHANGE + "/unbind", "exchanges.bind", body=BindingTarget)
+@ROUTES.add("POST", EXCHANGE + "/unbind", ops.Exchanges.unbind, body=BindingTarget)
 async def _unbind(call: Call) -> None:
     """Remove a binding."""
     info = BindingInfo(call.path["exchange"], **dict(call.body))
     await call.administration.exchanges.unbind(call.namespace, info)
 
 
-@ROUTES.add("POST", EXCHANGES + "/route", "exchanges.list", body=RouteQuestion, is_audited=False)
+@ROUTES.add("POST", EXCHANGES + "/route", ops.Exchanges.route, body=RouteQuestion)
 async def _route(call: Call) -> ReachedQueues:
     """Find the queues that a message would reach."""
     exchanges, body = call.administration.exchanges, call.body
@@ -260,7 +266,7 @@ async def _route(call: Call) -> ReachedQueues:
     )
 
 
-@ROUTES.add("POST", EXCHANGE + "/publish", PRODUCE, body=RoutedMessage, is_audited=False)
+@ROUTES.add("POST", EXCHANGE + "/publish", ops.Exchanges.publish, body=RoutedMessage)
 async def _publish(call: Call) -> ReachedQueues:
     """Publish a message, and return the queues that stored it."""
     body: RoutedMessage = call.body
@@ -281,14 +287,14 @@ async def _publish(call: Call) -> ReachedQueues:
     return ReachedQueues(queues=queues)
 
 
-@ROUTES.add("GET", QUEUES, "exchanges.list", query=TopologyPage)
+@ROUTES.add("GET", QUEUES, ops.Exchanges.queues, query=TopologyPage)
 async def _queues(call: Call) -> QueueList:
     """List the queues."""
     found, page = await call.administration.exchanges.queues(call.namespace, call.query.page)
     return QueueList(queues=[Queue(**asdict(one)) for one in found], next_page=page)
 
 
-@ROUTES.add("GET", "/admin/v2/queues", "queues.list", query=QueueSearch)
+@ROUTES.add("GET", "/admin/v2/queues", ops.QueueLists.page, query=QueueSearch)
 async def _summaries(call: Call) -> QueueSummaries:
     """List the queues of all namespaces with their figures."""
     query = call.query
@@ -299,34 +305,36 @@ async def _summaries(call: Call) -> QueueSummaries:
     return QueueSummaries.model_validate({"queues": queues, "page": asdict(found.page)})
 
 
-@ROUTES.add("GET", "/admin/v2/unroutable", "queues.list", query=UnroutableQuery)
+@ROUTES.add("GET", "/admin/v2/unroutable", ops.QueueLists.unroutable, query=UnroutableQuery)
 async def _unroutable(call: Call) -> UnroutableList:
     """Count the messages that reached no queue, per exchange."""
     return await call.administration.queue_lists.unroutable(call.query.namespace)
 
 
-@ROUTES.add("GET", QUEUE, "queues.get")
+@ROUTES.add("GET", QUEUE, ops.QueueView.stats)
 async def _queue(call: Call) -> QueueCounts:
     """Get a queue with its counts."""
     found = await call.administration.queue_view.stats(call.namespace, call.path["queue"])
     return QueueCounts(**asdict(found))
 
 
-@ROUTES.add("PUT", QUEUE, "queues.declare", body=QueueSettings | None)
+@ROUTES.add("PUT", QUEUE, ops.Exchanges.create_queue, body=QueueSettings | None)
 async def _create_queue(call: Call) -> None:
     """Create a queue, unless an equal one exists."""
     info = QueueInfo(call.path["queue"], **dict(call.body or QueueSettings()))
     await call.administration.exchanges.create_queue(call.namespace, info)
 
 
-@ROUTES.add("POST", QUEUE + "/purge", "queues.purge")
+@ROUTES.add("POST", QUEUE + "/purge", ops.Exchanges.purge)
 async def _purge(call: Call) -> DeletedMessages:
     """Delete a queue's waiting messages."""
     count = await call.administration.exchanges.purge(call.namespace, call.path["queue"])
     return DeletedMessages(messages=count)
 
 
-@ROUTES.add("DELETE", QUEUE, "queues.delete", query=QueueConditions, in_use=HTTPStatus.CONFLICT)
+@ROUTES.add(
+    "DELETE", QUEUE, ops.Exchanges.delete_queue, query=QueueConditions, in_use=HTTPStatus.CONFLICT
+)
 async def _delete_queue(call: Call) -> DeletedMessages:
     """Delete a queue with its messages and bindings."""
     count = await call.administration.exchanges.delete_queue(
@@ -335,21 +343,23 @@ async def _delete_queue(call: Call) -> DeletedMessages:
     return DeletedMessages(messages=count)
 
 
-@ROUTES.add("GET", POLICIES, "exchanges.list")
+@ROUTES.add("GET", POLICIES, ops.Exchanges.policies)
 async def _policies(call: Call) -> list[NamedQueuePolicy]:
     """List the policies of queues and exchanges."""
     found = await call.administration.exchanges.policies(call.namespace, with_matches=True)
     return [NamedQueuePolicy(**asdict(one)) for one in found]
 
 
-@ROUTES.add("PUT", POLICY, "policies.set", body=QueuePolicySettings, query=QueuePolicyKind)
+@ROUTES.add(
+    "PUT", POLICY, ops.Exchanges.set_policy, body=QueuePolicySettings, query=QueuePolicyKind
+)
 async def _set_policy(call: Call) -> None:
     """Create or replace a policy of queues and exchanges."""
     policy = QueuePolicy(call.path["queuePolicy"], **dict(call.body), **dict(call.query))
     await call.administration.exchanges.set_policy(call.namespace, policy)
 
 
-@ROUTES.add("DELETE", POLICY, "policies.set", query=QueuePolicyKind)
+@ROUTES.add("DELETE", POLICY, ops.Exchanges.delete_policy, query=QueuePolicyKind)
 async def _delete_policy(call: Call) -> None:
     """Delete a policy of queues and exchanges."""
     await call.administration.exchanges.delete_policy(
@@ -357,7 +367,7 @@ async def _delete_policy(call: Call) -> None:
     )
 
 
-@ROUTES.add("GET", DEFAULTS, "exchanges.list")
+@ROUTES.add("GET", DEFAULTS, ops.Exchanges.defaults)
 async def _defaults(call: Call) -> QueueDefaultSettings:
     """Get the defaults of queues."""
     return QueueDefaultSettings(
@@ -365,7 +375,7 @@ async def _defaults(call: Call) -> QueueDefaultSettings:
     )
 
 
-@ROUTES.add("PUT", DEFAULTS, "policies.set", body=QueueDefaultSettings)
+@ROUTES.add("PUT", DEFAULTS, ops.Exchanges.set_defaults, body=QueueDefaultSettings)
 async def _set_defaults(call: Call) -> None:
     """Replace the defaults of queues."""
     await call.administration.exchanges.set_defaults(

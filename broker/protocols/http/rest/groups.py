@@ -8,6 +8,7 @@ from typing import Final, Literal
 from broker.protocols.http.rest.models import Count, Int64, ListOf, Model, Name, Partitions
 from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.administration.groups.values import ResetTarget
 from magnetar.admin import group_values as values
 from magnetar.admin.group_values import GroupDetails, GroupList
@@ -45,20 +46,20 @@ class OffsetReset(Model):
     changes: ListOf[OffsetChange]
 
 
-@ROUTES.add("GET", GROUPS, "groups.list", query=ScopedQuery)
+@ROUTES.add("GET", GROUPS, ops.GroupListing.list, query=ScopedQuery)
 async def _list(call: Call) -> GroupList:
     """List the groups."""
     query, listing = call.query, call.administration.group_listing
     return await listing.list(query.tenant, query.namespace, query.request())
 
 
-@ROUTES.add("GET", GROUP, "groups.get")
+@ROUTES.add("GET", GROUP, ops.ConsumerGroups.get)
 async def _get(call: Call) -> GroupDetails:
     """Get a group."""
     return await call.administration.groups.get(call.namespace, call.path["group"])
 
 
-@ROUTES.add("GET", f"{GROUP}/reset", "groups.reset", query=ResetQuery)
+@ROUTES.add("GET", f"{GROUP}/reset", ops.ConsumerGroups.preview_reset, query=ResetQuery)
 async def _preview(call: Call) -> OffsetReset:
     """Preview a reset of a group's offsets."""
     target = ResetTarget(**call.query.model_dump(by_alias=False))
@@ -68,7 +69,7 @@ async def _preview(call: Call) -> OffsetReset:
     return OffsetReset(changes=[OffsetChange(**asdict(one)) for one in found.changes])
 
 
-@ROUTES.add("POST", f"{GROUP}/reset", "groups.reset", body=OffsetReset)
+@ROUTES.add("POST", f"{GROUP}/reset", ops.ConsumerGroups.reset, body=OffsetReset)
 async def _reset(call: Call) -> None:
     """Apply a previewed reset."""
     changes = (values.OffsetChange(**one.model_dump(by_alias=False)) for one in call.body.changes)
@@ -77,7 +78,7 @@ async def _reset(call: Call) -> None:
     )
 
 
-@ROUTES.add("DELETE", GROUP, "groups.delete")
+@ROUTES.add("DELETE", GROUP, ops.ConsumerGroups.delete)
 async def _delete(call: Call) -> None:
     """Delete a group that has no members."""
     await call.administration.groups.delete(call.namespace, call.path["group"])

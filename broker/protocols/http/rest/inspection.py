@@ -10,6 +10,7 @@ from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.administration.search.values import SearchQuery
 from magnetar.admin.inspection_values import Finding, PeerTrace, SubscriptionTrace
 from magnetar.admin.topic_values import StoredMessage
@@ -132,7 +133,7 @@ def _match(message: StoredMessage) -> Match:
     )
 
 
-@ROUTES.add("GET", f"{TOPIC}/search", "messages.search", query=Conditions)
+@ROUTES.add("GET", f"{TOPIC}/search", ops.TopicSearch.page, query=Conditions)
 async def _search(call: Call) -> Matches:
     """Search a topic, its delayed messages and its dead letters."""
     given: Conditions = call.query
@@ -165,7 +166,7 @@ def _state(one: SubscriptionTrace) -> StateInSubscription:
     return StateInSubscription(**asdict(one) | {name: x and str(x) for name, x in ids.items()})
 
 
-@ROUTES.add("GET", f"{TOPIC}/trace/{{messageId}}", "messages.trace")
+@ROUTES.add("GET", f"{TOPIC}/trace/{{messageId}}", ops.RoutedTrace.of)
 async def _trace(call: Call) -> Trace:
     """Get the state of a message at bookies, peer clusters and subscriptions.
 
@@ -173,7 +174,7 @@ async def _trace(call: Call) -> Trace:
     """
     text = call.path["messageId"]
     offset = parse_offset(text)
-    messages = call.administration.topics.messages
+    messages = call.administration.messages
     message_id = parse_any_id(text) if offset is None else await messages.id_at(call.topic, offset)
     found = await call.administration.trace.of(call.topic, message_id)
     return Trace(
@@ -190,11 +191,11 @@ async def _trace(call: Call) -> Trace:
     )
 
 
-@ROUTES.add("GET", "/admin/v2/doctor", "cluster.diagnose")
+@ROUTES.add("GET", "/admin/v2/doctor", ops.Diagnosis.findings)
 @ROUTES.add(
     "GET",
     f"{TOPIC}/doctor",
-    "topics.stats",
+    ops.Topics.stats,
     summary="List the problems of a topic and of the servers, worst first",
 )
 async def _diagnose(call: Call) -> list[Finding]:

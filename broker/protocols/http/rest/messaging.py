@@ -12,11 +12,11 @@ from aiohttp import web
 from pydantic import BeforeValidator, ConfigDict, Field, Json
 from pydantic.alias_generators import to_camel
 
-from broker.access.rules import CONSUME, PRODUCE
 from broker.protocols.http.credentials import MESSAGING
 from broker.protocols.http.rest.messages import key_headers, property_headers
 from broker.protocols.http.rest.models import Checked, Count, ListOf, MapOf
 from broker.protocols.http.rest.route import BYTES, MessagingCall, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.gateway import values
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument
@@ -201,7 +201,7 @@ async def _publish_all(
     ]
 
 
-@_post(f"{_TOPIC}/publish", PRODUCE, body=NewMessages)
+@_post(f"{_TOPIC}/publish", ops.PUBLISHING, body=NewMessages)
 async def _publish(call: MessagingCall) -> PublishResults:
     """Publish messages, and wait until they are durable."""
     given: NewMessages = call.body
@@ -211,7 +211,7 @@ async def _publish(call: MessagingCall) -> PublishResults:
     return PublishResults(results=await _publish_all(call, messages, given))
 
 
-@_post(f"{_TOPIC}/publishRaw", PRODUCE, body=bytes, query=RawOptions)
+@_post(f"{_TOPIC}/publishRaw", ops.PUBLISHING, body=bytes, query=RawOptions)
 async def _publish_raw(call: MessagingCall) -> PublishResult:
     """Publish the body as one message, and wait until it is durable."""
     given: RawOptions = call.query
@@ -241,7 +241,7 @@ def _leased(message: values.ReceivedMessage) -> LeasedMessage:
     )
 
 
-@_post(f"{_SUBSCRIPTION}/receive", CONSUME, body=ReceiveMany | None)
+@_post(f"{_SUBSCRIPTION}/receive", ops.CONSUMING, body=ReceiveMany | None)
 async def _receive(call: MessagingCall) -> LeasedMessages:
     """Lease messages, waiting for them if asked to; creates a missing subscription."""
     given: ReceiveMany = call.body or ReceiveMany()
@@ -252,7 +252,13 @@ async def _receive(call: MessagingCall) -> LeasedMessages:
     )
 
 
-@_post(f"{_SUBSCRIPTION}/receiveRaw", CONSUME, query=ReceiveOne, response=bytes | None, media=BYTES)
+@_post(
+    f"{_SUBSCRIPTION}/receiveRaw",
+    ops.CONSUMING,
+    query=ReceiveOne,
+    response=bytes | None,
+    media=BYTES,
+)
 async def _receive_raw(call: MessagingCall) -> web.Response:
     """Lease one message, with its payload as the body and its ack id in X-Magnetar-Ack-Id."""
     given: ReceiveOne = call.query
@@ -274,20 +280,20 @@ async def _receive_raw(call: MessagingCall) -> web.Response:
     return web.Response(body=message.payload, content_type=BYTES, headers=headers)
 
 
-@_post(f"{_SUBSCRIPTION}/acknowledge", CONSUME, body=AckIds)
+@_post(f"{_SUBSCRIPTION}/acknowledge", ops.CONSUMING, body=AckIds)
 async def _acknowledge(call: MessagingCall) -> None:
     """Acknowledge messages, and wait until this is durable."""
     await call.gateway.acknowledge(call.body.ack_ids)
 
 
-@_post(f"{_SUBSCRIPTION}/negativeAcknowledge", CONSUME, body=Failures)
+@_post(f"{_SUBSCRIPTION}/negativeAcknowledge", ops.CONSUMING, body=Failures)
 async def _negative_acknowledge(call: MessagingCall) -> None:
     """Report that messages failed, so that they are redelivered after a delay."""
     given: Failures = call.body
     await call.gateway.negative_acknowledge(given.ack_ids, given.delay_ms, given.reason)
 
 
-@_post(f"{_SUBSCRIPTION}/extendLease", CONSUME, body=Leases)
+@_post(f"{_SUBSCRIPTION}/extendLease", ops.CONSUMING, body=Leases)
 async def _extend_lease(call: MessagingCall) -> None:
     """Restart the leases of messages."""
     await call.gateway.extend_lease(call.body.ack_ids, call.body.lease_ms)

@@ -10,6 +10,7 @@ from pydantic.alias_generators import to_camel
 from broker.protocols.http.rest.messages import position_of
 from broker.protocols.http.rest.models import CompactionStatus, OffloadPolicies, Position
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.topic_values import OffloadStats, TopicStats
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
@@ -59,10 +60,10 @@ def _fields_of(store: ObjectStore) -> dict[str, tuple[str, ...]]:
     }
 
 
-@ROUTES.add("PUT", OFFLOAD, "topics.offload", body=Position | None, in_use=HTTPStatus.CONFLICT)
+@ROUTES.add("PUT", OFFLOAD, ops.Topics.offload, body=Position | None, in_use=HTTPStatus.CONFLICT)
 async def _offload(call: Call) -> None:
     """Start to offload the ledgers before a message, or all of them."""
-    topics, before = call.administration.topics.topics, None
+    topics, before = call.administration.topics, None
     state = (await topics.stats(call.topic)).offload
     if state is not None and state.requested and state.status == "RUNNING":
         raise ResourceInUse(f"{call.topic} is being offloaded already; wait for the status SUCCESS")
@@ -73,10 +74,10 @@ async def _offload(call: Call) -> None:
     await topics.offload(call.topic, before=before)
 
 
-@ROUTES.add("GET", OFFLOAD, "topics.stats")
+@ROUTES.add("GET", OFFLOAD, ops.Topics.stats)
 async def _status(call: Call) -> OffloadStatus:
     """Get the status of a topic's offloading."""
-    stats = await call.administration.topics.topics.stats(call.topic)
+    stats = await call.administration.topics.stats(call.topic)
     state = stats.offload or OffloadStats()
     return OffloadStatus.model_validate(
         {

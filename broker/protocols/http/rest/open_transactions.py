@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS
 from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from broker.service.administration.transactions.local import TransactionFilter
 from magnetar.admin.transaction_values import TransactionList
 
@@ -19,7 +19,7 @@ class TransactionQuery(ScopedQuery):
     transaction: str = ""
 
 
-@ROUTES.add("GET", "/admin/v2/transactions", LIST_TRANSACTIONS, query=TransactionQuery)
+@ROUTES.add("GET", "/admin/v2/transactions", ops.Transactions.list, query=TransactionQuery)
 async def _list(call: Call) -> TransactionList:
     """List the open transactions and undecided half messages."""
     query = call.query
@@ -28,7 +28,9 @@ async def _list(call: Call) -> TransactionList:
 
 
 @ROUTES.add(
-    "POST", "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort", ABORT_TRANSACTION
+    "POST",
+    "/admin/v2/transactions/{tenant}/{namespace}/{transactionId}/abort",
+    ops.Transactions.abort,
 )
 async def _abort(call: Call) -> None:
     """Abort an open transaction, or roll back a half message."""

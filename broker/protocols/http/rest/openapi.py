@@ -122,7 +122,7 @@ def _operation(route: Route, heading: str, schemas: _Schemas) -> Json:
         "operationId": _name_of(route),
         "tags": [heading],
         "summary": route.summary,
-        "x-operation": route.operation,
+        "x-operation": route.operation.name,
         "parameters": _parameters(route, schemas),
         "responses": _successes(route, schemas)
         | {

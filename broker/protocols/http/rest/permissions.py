@@ -6,6 +6,7 @@ from typing import Final
 
 from broker.protocols.http.rest.models import Grants, ListOf
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.values import Permission
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.topic import TopicName
@@ -88,7 +89,7 @@ async def _grants_of_role(call: Call) -> dict[str, Permission]:
     return {grant.topic: grant for grant in found}
 
 
-@ROUTES.add("GET", "{scope}/permissions", "permissions.list", scopes=SCOPES)
+@ROUTES.add("GET", "{scope}/permissions", ops.Permissions.list, scopes=SCOPES)
 async def _list(call: Call) -> dict[str, list[str]]:
     """List the permissions on {scope}.
 
@@ -103,7 +104,7 @@ async def _list(call: Call) -> dict[str, list[str]]:
 
 
 @ROUTES.add(
-    "POST", "{scope}/permissions/{role}", "permissions.set", scopes=SCOPES, body=ListOf[str]
+    "POST", "{scope}/permissions/{role}", ops.Permissions.grant, scopes=SCOPES, body=ListOf[str]
 )
 async def _grant(call: Call) -> None:
     """Let a role produce to {scope}, consume from it, or both.
@@ -126,7 +127,7 @@ async def _grant(call: Call) -> None:
     )
 
 
-@ROUTES.add("DELETE", "{scope}/permissions/{role}", "permissions.set", scopes=SCOPES)
+@ROUTES.add("DELETE", "{scope}/permissions/{role}", ops.Permissions.revoke, scopes=SCOPES)
 async def _revoke(call: Call) -> None:
     """Revoke a role's grant on {scope}."""
     held = await _grants_of_role(call)

@@ -36,6 +36,7 @@ from broker.protocols.http.rest.quotas import (
     quotas_of,
 )
 from broker.protocols.http.rest.route import TEXT, Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.topic import TopicName
 from tenants.policy_view import DEFAULT
 
@@ -121,7 +122,7 @@ def _add_get(policy: PulsarPolicy, name: str, scope: str) -> None:
     @ROUTES.add(
         "GET",
         f"{SCOPES[scope]}/{name}",
-        "policies.get",
+        ops.Policies.of_namespace,
         summary=f"Get {name} of {scope}",
         response=policy.body | None,
         query=Applied,
@@ -142,7 +143,7 @@ def _add_set(policy: PulsarPolicy, name: str, scope: str) -> None:
     @ROUTES.add(
         "PUT" if policy is COMPACTION_THRESHOLD and prefix == NAMESPACE else policy.method,
         f"{prefix}/{name}",
-        "policies.set",
+        ops.Tenants.change_namespace_policies,
         summary=f"Set {name} of {scope}",
         body=None if query else body,
         query=query,
@@ -163,7 +164,10 @@ def _add_remove(policy: PulsarPolicy, name: str, scope: str) -> None:
     ending = "removeOffloadPolicies" if policy is OFFLOAD_POLICIES and prefix == NAMESPACE else name
 
     @ROUTES.add(
-        "DELETE", f"{prefix}/{ending}", "policies.set", summary=f"Remove {name} from {scope}"
+        "DELETE",
+        f"{prefix}/{ending}",
+        ops.Tenants.change_namespace_policies,
+        summary=f"Remove {name} from {scope}",
     )
     async def remove(call: Call) -> None:
         await _change(call, dict.fromkeys(policy.settings))
@@ -182,25 +186,27 @@ def _add_pulsar_policies() -> None:
 _add_pulsar_policies()
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/antiAffinity", "policies.get", media=TEXT)
+@ROUTES.add("GET", f"{NAMESPACE}/antiAffinity", ops.Policies.of_namespace, media=TEXT)
 async def _get_anti_affinity(call: Call) -> str:
     """Get the anti-affinity group of a namespace."""
     return str((await _own_policies(call)).get("anti_affinity_group", ""))
 
 
-@ROUTES.add("POST", f"{NAMESPACE}/antiAffinity", "policies.set", body=str)
+@ROUTES.add("POST", f"{NAMESPACE}/antiAffinity", ops.Tenants.change_namespace_policies, body=str)
 async def _set_anti_affinity(call: Call) -> None:
     """Set the anti-affinity group of a namespace."""
     await _change(call, {"anti_affinity_group": call.body or None})
 
 
-@ROUTES.add("DELETE", f"{NAMESPACE}/antiAffinity", "policies.set")
+@ROUTES.add("DELETE", f"{NAMESPACE}/antiAffinity", ops.Tenants.change_namespace_policies)
 async def _remove_anti_affinity(call: Call) -> None:
     """Remove the anti-affinity group of a namespace."""
     await _change(call, {"anti_affinity_group": None})
 
 
-@ROUTES.add("GET", "{scope}/backlogQuotaMap", "policies.get", scopes=PULSAR_SCOPES, query=Applied)
+@ROUTES.add(
+    "GET", "{scope}/backlogQuotaMap", ops.Policies.of_namespace, scopes=PULSAR_SCOPES, query=Applied
+)
 async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
     """Get the backlog quotas of {scope}."""
     return quotas_of(await _set_or_applied(call))
@@ -209,7 +215,7 @@ async def _get_quotas(call: Call) -> dict[QuotaType, BacklogQuota]:
 @ROUTES.add(
     "POST",
     "{scope}/backlogQuota",
-    "policies.set",
+    ops.Tenants.change_namespace_policies,
     scopes=PULSAR_SCOPES,
     body=BacklogQuota,
     query=Quota,
@@ -221,7 +227,13 @@ async def _set_quota(call: Call) -> None:
     )
 
 
-@ROUTES.add("DELETE", "{scope}/backlogQuota", "policies.set", scopes=PULSAR_SCOPES, query=Quota)
+@ROUTES.add(
+    "DELETE",
+    "{scope}/backlogQuota",
+    ops.Tenants.change_namespace_policies,
+    scopes=PULSAR_SCOPES,
+    query=Quota,
+)
 async def _remove_quota(call: Call) -> None:
     """Remove a backlog quota from {scope}."""
     await _change_quota(
@@ -243,19 +255,25 @@ async def _change_quota(call: Call, changes: QuotaChanges) -> None:
     )
 
 
-@ROUTES.add("GET", "{scope}/policies", "policies.get", scopes=SCOPES, response=Policies)
+@ROUTES.add("GET", "{scope}/policies", ops.Policies.of_namespace, scopes=SCOPES, response=Policies)
 async def _get(call: Call) -> PolicyValues:
     """Get the policies set for {scope}, by Magnetar's names."""
     return await _own_policies(call)
 
 
-@ROUTES.add("POST", "{scope}/policies", "policies.set", scopes=SCOPES, body=PolicyChanges)
+@ROUTES.add(
+    "POST",
+    "{scope}/policies",
+    ops.Tenants.change_namespace_policies,
+    scopes=SCOPES,
+    body=PolicyChanges,
+)
 async def _set(call: Call) -> None:
     """Change policies of {scope}, by Magnetar's names; null removes a policy."""
     await _change(call, call.body)
 
 
-@ROUTES.add("GET", "{scope}/effectivePolicies", "policies.get", scopes=SCOPES)
+@ROUTES.add("GET", "{scope}/effectivePolicies", ops.Policies.effective, scopes=SCOPES)
 async def _effective(call: Call) -> list[Effective]:
     """Get the effective policies of {scope}, with their sources."""
     check_own_name(call)

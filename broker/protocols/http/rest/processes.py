@@ -7,7 +7,6 @@ from typing import Final
 
 from pydantic import Field
 
-from broker.cluster.balance.peer import Peer
 from broker.protocols.http.rest.clusters import check_own_name
 from broker.protocols.http.rest.models import (
     BOUNDARIES,
@@ -23,6 +22,7 @@ from broker.protocols.http.rest.paging import Listed, PageQuery, page_of
 from broker.protocols.http.rest.route import TEXT, Call, RouteTable
 from broker.protocols.http.rest.statistics import Details, Topic, topic_statistics
 from broker.protocols.http.rest.urls import urls_of
+from broker.service.administration import operations as ops
 from magnetar import __version__
 from magnetar.admin.event_values import EventList
 from magnetar.admin.values import BookieInfo
@@ -53,7 +53,7 @@ async def _with_http(call: Call) -> list[BrokerRegistration]:
     return [one for one in await call.administration.members.registrations() if one.admin_address]
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/leaderBroker", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/brokers/leaderBroker", ops.ANY_ROLE)
 async def _leader(call: Call) -> Leader:
     """Get the leader, which balances the load.
 
@@ -68,26 +68,25 @@ async def _leader(call: Call) -> Leader:
     return Leader(broker_id=str(leader.admin_address), service_url=urls.http or urls.https)
 
 
-async def _named_broker(call: Call) -> Peer:
+async def _named_broker(call: Call) -> str:
+    name: str = call.path["broker"]
     by_address = {str(one.admin_address): one.broker_id for one in await _with_http(call)}
-    return call.administration.balancer.peer(
-        by_address.get(call.path["broker"], call.path["broker"])
-    )
+    return by_address.get(name, name)
 
 
-@ROUTES.add("POST", "/admin/v2/brokers/{broker}/drain", "brokers.drain")
+@ROUTES.add("POST", "/admin/v2/brokers/{broker}/drain", ops.Members.drain)
 async def _drain(call: Call) -> Drain:
     """Move all topics to other brokers; repeat until none is left."""
-    return Drain(topics_left=await (await _named_broker(call)).drain(True))
+    return Drain(topics_left=await call.administration.members.drain(await _named_broker(call)))
 
 
-@ROUTES.add("DELETE", "/admin/v2/brokers/{broker}/drain", "brokers.drain")
+@ROUTES.add("DELETE", "/admin/v2/brokers/{broker}/drain", ops.Members.drain)
 async def _resume(call: Call) -> None:
     """Let a drained broker take topics again."""
-    await (await _named_broker(call)).drain(False)
+    await call.administration.members.drain(await _named_broker(call), resume=True)
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/health", "cluster.health", media=TEXT)
+@ROUTES.add("GET", "/admin/v2/brokers/health", ops.ANYBODY, media=TEXT)
 async def _health(call: Call) -> str:
     """Return `ok` if this broker is serving."""
     if not call.broker.serving:
@@ -95,7 +94,7 @@ async def _health(call: Call) -> str:
     return "ok"
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/ready", "cluster.health", media=TEXT)
+@ROUTES.add("GET", "/admin/v2/brokers/ready", ops.ANYBODY, media=TEXT)
 async def _ready(call: Call) -> str:
     """Return `ok` if this broker is serving and connected to the metadata store."""
     if not call.broker.ready:
@@ -103,20 +102,24 @@ async def _ready(call: Call) -> str:
     return "ok"
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/configuration/runtime", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/brokers/configuration/runtime", ops.ANY_ROLE)
 async def _configuration(call: Call) -> dict[str, str]:
     """Get the effective settings of this broker."""
     return with_aliases({key: str(value) for key, value in values_of(call.broker.settings)})
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/configuration/values", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/brokers/configuration/values", ops.ANY_ROLE)
 async def _changed_configuration(_: Call) -> dict[str, str]:
     """Get the settings changed at runtime; always empty."""
     return {}
 
 
 @ROUTES.add(
-    "GET", "/admin/v2/broker-stats/topics", "cluster.state", response=LoadedTopics, query=ShortPage
+    "GET",
+    "/admin/v2/broker-stats/topics",
+    ops.ClusterView.history,
+    response=LoadedTopics,
+    query=ShortPage,
 )
 async def _loaded_topics(call: Call) -> Listed:
     """Get the statistics of the topics that this broker serves."""
@@ -124,42 +127,42 @@ async def _loaded_topics(call: Call) -> Listed:
     found: LoadedTopics = {}
     for name in map(TopicName.parse, names):
         with suppress(TopicNotFound):  # deleted meanwhile
-            stats = await call.administration.topics.topics.stats(name.full)
+            stats = await call.administration.topics.stats(name.full)
             domains = found.setdefault(f"{name.tenant}/{name.namespace}", {BUNDLE: {}})[BUNDLE]
             topics = domains.setdefault(name.full.partition(":")[0], {})
             topics[name.full] = topic_statistics(stats, Details())
     return Listed(found, link)
 
 
-@ROUTES.add("GET", "/admin/v2/brokers/version", "cluster.get", media=TEXT)
+@ROUTES.add("GET", "/admin/v2/brokers/version", ops.ANY_ROLE, media=TEXT)
 async def _version(_: Call) -> str:
     """Get Magnetar's version."""
     return __version__
 
 
 # `{cluster}` also matches `version` and the other names above, so this route must follow theirs.
-@ROUTES.add("GET", "/admin/v2/brokers", "cluster.get")
-@ROUTES.add("GET", "/admin/v2/brokers/{cluster}", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/brokers", ops.ANY_ROLE)
+@ROUTES.add("GET", "/admin/v2/brokers/{cluster}", ops.ANY_ROLE)
 async def _brokers(call: Call) -> list[str]:
     """List the live brokers."""
     check_own_name(call)
     return [str(one.admin_address) for one in await _with_http(call)]
 
 
-@ROUTES.add("GET", "/admin/v2/bookies/all", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/bookies/all", ops.Members.bookies)
 async def _bookies(call: Call) -> Bookies:
     """List all bookies, including those that are down."""
     found = await call.administration.members.bookies()
     return Bookies(bookies=[Bookie(bookie_id=one.bookie_id) for one in found])
 
 
-@ROUTES.add("GET", "/admin/v2/bookies/usage", "cluster.get")
+@ROUTES.add("GET", "/admin/v2/bookies/usage", ops.ClusterView.bookie_usage)
 async def _bookie_usage(call: Call) -> list[BookieInfo]:
     """List all bookies with their addresses, ledgers and space."""
     return await call.administration.cluster.bookie_usage()
 
 
-@ROUTES.add("GET", "/admin/v2/events", "cluster.state", query=PageQuery)
+@ROUTES.add("GET", "/admin/v2/events", ops.EventListing.list, query=PageQuery)
 async def _events(call: Call) -> EventList:
     """List servers that came and went, takeovers, repairs and failovers, newest first."""
     return await call.administration.events.list(call.query.request())
@@ -168,7 +171,7 @@ async def _events(call: Call) -> EventList:
 @ROUTES.add(
     "GET",
     "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}",
-    "topics.lookup",
+    ops.LOOKING_UP,
     query=LookupQuery,
 )
 async def _lookup(call: Call) -> Lookup:
@@ -200,7 +203,7 @@ async def lookup_result(call: Call, owner_address: str) -> Lookup:
 @ROUTES.add(
     "GET",
     "/lookup/v2/topic/{domain}/{tenant}/{namespace}/{topic}/bundle",
-    "namespaces.get",
+    ops.Tenants.get_namespace,
     media=TEXT,
 )
 async def _bundle(call: Call) -> str:

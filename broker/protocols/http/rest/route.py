@@ -8,11 +8,11 @@ from http import HTTPStatus
 from inspect import get_annotations
 from typing import Any, Final, Literal, TypeVar
 
-from broker.access.operations import check_declared
 from broker.api.requests import Principal
 from broker.protocols.http.credentials import MESSAGING
 from broker.protocols.http.rest.path_parts import topic_of
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.broker import Broker
 from broker.service.gateway.gateway import GatewayRequest
 
@@ -61,8 +61,7 @@ class Route:
 
     method: Method
     path: str
-    operation: str
-    """The operation to authorize, as a key of `broker.access.operations.RULES`."""
+    operation: ops.Operation
     summary: str
     handler: Callable[[Call], Awaitable[object]] | Callable[[MessagingCall], Awaitable[object]]
     response: Any = None
@@ -82,11 +81,6 @@ class Route:
     """The status code for an invalid value. Pulsar uses different codes for different calls."""
     subscription: Callable[[Any, Any], str] | None = None
     """A function that returns the subscription to authorize, given the query and the body."""
-    is_audited: bool | None = None
-    """By default, all methods but GET are. A publish is not, and a GET of password hashes is."""
-
-    def __post_init__(self) -> None:
-        check_declared(self.operation)
 
     @property
     def is_messaging(self) -> bool:
@@ -107,7 +101,7 @@ class RouteTable:
         self,
         method: Method,
         path: str,
-        operation: str,
+        operation: ops.Declared,
         *,
         summary: str = "",
         response: Any = None,
@@ -115,6 +109,8 @@ class RouteTable:
         **options: Any,
     ) -> Callable[[Handler], Handler]:
         """Return a decorator that adds a route to its handler. `options` are fields of `Route`.
+
+        The request is authorized and audited as `operation`, the method that the handler calls.
 
         By default, `summary` is the first line of the handler's docstring, and `response` is its
         return type.
@@ -130,7 +126,7 @@ class RouteTable:
                 route = Route(
                     method=method,
                     path=path.replace("{scope}", prefix),
-                    operation=operation,
+                    operation=ops.operation_of(operation),
                     summary=text.replace("{scope}", scope),
                     handler=handler,
                     response=returned,

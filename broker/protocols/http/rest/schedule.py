@@ -8,6 +8,7 @@ from pydantic import Field
 
 from broker.protocols.http.rest.models import Count, Due, Model, Outcome, Schedule, Scheduled
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.scheduled_id import ScheduledId
 
 ROUTES: Final = RouteTable()
@@ -23,10 +24,10 @@ class Window(Model):
     page: str = ""
 
 
-@ROUTES.add("GET", SCHEDULE, "schedule.list", query=Window)
+@ROUTES.add("GET", SCHEDULE, ops.Schedule.list, query=Window)
 async def _list(call: Call) -> Schedule:
     """List the delayed messages that are not due yet."""
-    found = await call.administration.topics.schedule.list(
+    found = await call.administration.schedule.list(
         call.topic,
         from_ms=call.query.from_ms,
         until_ms=call.query.until_ms,
@@ -49,19 +50,19 @@ async def _list(call: Call) -> Schedule:
     )
 
 
-@ROUTES.add("DELETE", f"{SCHEDULE}/{{scheduled}}", "schedule.cancel")
+@ROUTES.add("DELETE", f"{SCHEDULE}/{{scheduled}}", ops.Schedule.cancel)
 async def _cancel(call: Call) -> Outcome:
     """Cancel a delayed message."""
-    done = await call.administration.topics.schedule.cancel(
+    done = await call.administration.schedule.cancel(
         call.topic, ScheduledId.parse(call.path["scheduled"])
     )
     return Outcome(outcome=done.value)
 
 
-@ROUTES.add("POST", f"{SCHEDULE}/{{scheduled}}", "schedule.move", body=Due)
+@ROUTES.add("POST", f"{SCHEDULE}/{{scheduled}}", ops.Schedule.move, body=Due)
 async def _move(call: Call) -> Outcome:
     """Change the delivery time of a delayed message."""
-    done = await call.administration.topics.schedule.move(
+    done = await call.administration.schedule.move(
         call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms
     )
     return Outcome(outcome=done.value)

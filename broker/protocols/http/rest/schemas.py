@@ -12,6 +12,7 @@ from broker.protocols.http.rest.paging import ScopedQuery
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.schemas.definitions import identity_of, normalized
 from broker.schemas.files import SchemaFile
+from broker.service.administration import operations as ops
 from broker.service.administration.schemas.operations import Named
 from magnetar.admin.schema_values import SchemaDiff, SubjectList
 from magnetar.errors import IncompatibleSchema, ResourceNotFound
@@ -83,26 +84,26 @@ def _schema(call: Call) -> SchemaInfo:
 
 
 async def _of_file(call: Call) -> SchemaInfo:
-    return await call.administration.schema_lists.schema_in(_topic(call), SchemaFile(_schema(call)))
+    return await call.administration.schemas.schema_in(_topic(call), SchemaFile(_schema(call)))
 
 
-@ROUTES.add("GET", "/admin/v2/subjects", "schemas.find", query=ScopedQuery)
+@ROUTES.add("GET", "/admin/v2/subjects", ops.Schemas.list, query=ScopedQuery)
 async def _subjects(call: Call) -> SubjectList:
     """List the topics' schemas and Confluent's subjects."""
-    query, schemas = call.query, call.administration.schema_lists
+    query, schemas = call.query, call.administration.schemas
     return await schemas.list(query.tenant, query.namespace, query.request())
 
 
 @ROUTES.add(
     "GET",
     "/admin/v2/subjects/{tenant}/{namespace}/{subject}/diff",
-    "schemas.find",
+    ops.Schemas.versions,
     query=ComparedVersions,
 )
 @ROUTES.add(
     "GET",
     f"{SCHEMAS}/diff",
-    "schemas.get",
+    ops.Schemas.get,
     summary="Compare two versions of the schema",
     query=ComparedVersions,
 )
@@ -110,7 +111,7 @@ async def _diff(call: Call) -> SchemaDiff:
     """Compare two versions of a subject, which count from 1."""
     subject = call.path.get("subject", "")
     named = Named.of("" if subject else call.topic, call.namespace, subject)
-    versions = await call.administration.schema_lists.versions(named)
+    versions = await call.administration.schemas.versions(named)
     return await versions.diff(call.query.old, call.query.new)
 
 
@@ -124,16 +125,16 @@ def _stored(one: SchemaVersion) -> StoredSchema:
     )
 
 
-@ROUTES.add("GET", f"{SCHEMAS}/schema", "schemas.get")
+@ROUTES.add("GET", f"{SCHEMAS}/schema", ops.Schemas.get)
 @ROUTES.add(
-    "GET", f"{SCHEMAS}/schema/{{version}}", "schemas.get", summary="Get one version of the schema"
+    "GET", f"{SCHEMAS}/schema/{{version}}", ops.Schemas.get, summary="Get one version of the schema"
 )
 async def _get(call: Call) -> StoredSchema:
     """Get the latest schema."""
     return _stored(await call.administration.schemas.get(_topic(call), call.path.get("version")))
 
 
-@ROUTES.add("GET", f"{SCHEMAS}/schemas", "schemas.get")
+@ROUTES.add("GET", f"{SCHEMAS}/schemas", ops.Schemas.history)
 async def _list(call: Call) -> StoredSchemas:
     """List the versions."""
     history = await call.administration.schemas.history(_topic(call))
@@ -143,17 +144,17 @@ async def _list(call: Call) -> StoredSchemas:
 @ROUTES.add(
     "POST",
     f"{SCHEMAS}/schema",
-    "schemas.upload",
+    ops.Schemas.upload,
     body=NewSchema,
     bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
 )
 async def _upload(call: Call) -> SchemaNumber:
     """Add a version, unless the topic has this schema."""
-    found = await call.administration.schemas.register(_topic(call), await _of_file(call))
+    found = await call.administration.schemas.upload(_topic(call), await _of_file(call))
     return SchemaNumber(version=found.version)
 
 
-@ROUTES.add("DELETE", f"{SCHEMAS}/schema", "schemas.delete", query=SchemaDeletion)
+@ROUTES.add("DELETE", f"{SCHEMAS}/schema", ops.Schemas.delete, query=SchemaDeletion)
 async def _delete(call: Call) -> SchemaNumber:
     """Delete all versions."""
     last = await call.administration.schemas.delete(_topic(call), force=call.query.force)
@@ -163,7 +164,7 @@ async def _delete(call: Call) -> SchemaNumber:
 @ROUTES.add(
     "POST",
     f"{SCHEMAS}/compatibility",
-    "schemas.check",
+    ops.Schemas.check,
     body=NewSchema,
     bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
 )
@@ -186,7 +187,7 @@ async def _check(call: Call) -> Compatibility:
 @ROUTES.add(
     "POST",
     f"{SCHEMAS}/version",
-    "schemas.get",
+    ops.Schemas.history,
     body=NewSchema,
     bad_value=HTTPStatus.UNPROCESSABLE_ENTITY,
 )

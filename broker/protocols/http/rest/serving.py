@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from broker.access.rules import PRODUCE, Resource
+from broker.access.rules import Resource
 from broker.api.requests import Principal
 from broker.protocols.handler import HandlerContext
 from broker.protocols.http.credentials import principal_of
@@ -27,6 +27,7 @@ from broker.protocols.http.rest.refusals import no_route, refusal
 from broker.protocols.http.rest.results import adapter_for, validated
 from broker.protocols.http.rest.route import JSON, Call, MessagingCall, Route
 from broker.protocols.http.rest.routes import ROUTES
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import REQUEST_ITEMS
 from broker.service.administration.requests import AuditEntry
 from broker.service.gateway.gateway import Gateway, GatewayRequest
@@ -84,7 +85,7 @@ class _Endpoint:
     ) -> web.StreamResponse:
         route, path = self.route, parsed_path(parts)
         async with gateway.request(
-            principal, route.operation, topic_of(path), path.get("subscription", "")
+            principal, route.operation.name, topic_of(path), path.get("subscription", "")
         ) as authorized:
             query = _parsed_query(request, route)
             body = await self._messaging_body(request, gateway, authorized)
@@ -104,7 +105,7 @@ class _Endpoint:
         size_bytes = (request.content_length or max_bytes) if request.body_exists else 0
         with suppress(web.HTTPRequestEntityTooLarge):
             if size_bytes <= max_bytes:
-                if self.route.operation == PRODUCE and request.content_length:
+                if self.route.operation == ops.PUBLISHING and request.content_length:
                     await authorized.reserve(size_bytes, is_read=False)
                 with gateway.reading(authorized.resource.tenant, size_bytes):
                     sized = request.clone(client_max_size=max_bytes + 1)
@@ -161,7 +162,7 @@ class _RequestParser:
         """Parse the rest of the request, and return its audit entry, if it has one."""
         await self._read()
         route = self._route
-        if not (route.method != "GET" if route.is_audited is None else route.is_audited):
+        if not route.operation.is_audited:
             return None
         return AuditEntry(f"{route.method} {self._request.rel_url}", self._audited_body())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 from aiohttp import web
@@ -19,13 +18,12 @@ from broker.protocols.http.rest.models import (
 )
 from broker.protocols.http.rest.paging import Listed, ScopedQuery, page_of
 from broker.protocols.http.rest.route import BYTES, Call, RouteTable
-from broker.service.administration.interface import SubscriptionOperations
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from magnetar.admin.backlog_values import BacklogAnalysis, BacklogList
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, MagnetarError, MessageNotFound, NotSupported
+from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported
 from magnetar.message_id import MessageId
-from tenants.properties import changed_properties, check_changeable
 
 ROUTES: Final = RouteTable()
 TOPIC: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}"
@@ -55,91 +53,93 @@ class AnalyzedBacklog(Model):
     last_message_id: str | None = None
 
 
-def _of(call: Call) -> SubscriptionOperations:
-    return call.administration.topics.subscriptions
+def _of(call: Call) -> ops.Subscriptions:
+    return call.administration.subscriptions
 
 
-@ROUTES.add("GET", f"{TOPIC}/subscriptions", "subscriptions.list", response=list[str], query=Page)
+@ROUTES.add("GET", f"{TOPIC}/subscriptions", ops.Subscriptions.list, response=list[str], query=Page)
 async def _list(call: Call) -> Listed:
     """List the subscriptions of a topic."""
     return page_of(await _of(call).list(call.topic), call.query)
 
 
 @ROUTES.add(
-    "PUT", SUBSCRIPTION, "subscriptions.create", body=NewSubscription | None, query=Replicated
+    "PUT",
+    SUBSCRIPTION,
+    ops.Subscriptions.create_with,
+    body=NewSubscription | None,
+    query=Replicated,
 )
 async def _create(call: Call) -> None:
     """Create a subscription; without a body it starts at the earliest message."""
-    name = call.path["subscription"]
-    if properties := call.body and call.body.properties:
-        check_changeable(call.broker.format_level())
-        changed_properties((), properties, "subscription")
     start = InitialPosition.Earliest if call.body is None else place_of(call.body, call.topic)
-    await _of(call).create(call.topic, name, start)
-    if properties:
-        await _of(call).replace_properties(call.topic, name, properties)
-    if call.query.replicated:
-        try:
-            await _of(call).replicate(call.topic, name)
-        except MagnetarError:
-            with suppress(MagnetarError):
-                await _of(call).delete(call.topic, name)
-            raise
+    await _of(call).create_with(
+        call.topic,
+        call.path["subscription"],
+        start,
+        properties=(call.body and call.body.properties) or {},
+        replicated=call.query.replicated,
+    )
 
 
-@ROUTES.add("GET", f"{SUBSCRIPTION}/properties", "subscriptions.stats")
+@ROUTES.add("GET", f"{SUBSCRIPTION}/properties", ops.Subscriptions.properties)
 async def _properties(call: Call) -> dict[str, str]:
     """Get the properties of a subscription."""
     return await _of(call).properties(call.topic, call.path["subscription"])
 
 
 @ROUTES.add(
-    "PUT", f"{SUBSCRIPTION}/properties", "subscriptions.create", body=MapOf[str, str] | None
+    "PUT",
+    f"{SUBSCRIPTION}/properties",
+    ops.Subscriptions.replace_properties,
+    body=MapOf[str, str] | None,
 )
 async def _replace_properties(call: Call) -> None:
     """Replace all properties of a subscription."""
     await _of(call).replace_properties(call.topic, call.path["subscription"], call.body or {})
 
 
-@ROUTES.add("DELETE", SUBSCRIPTION, "subscriptions.delete", query=Force)
+@ROUTES.add("DELETE", SUBSCRIPTION, ops.Subscriptions.delete, query=Force)
 async def _delete(call: Call) -> None:
     """Delete a subscription."""
     await _of(call).delete(call.topic, call.path["subscription"], call.query.force)
 
 
-@ROUTES.add("POST", f"{SUBSCRIPTION}/skip_all", "subscriptions.clear_backlog")
+@ROUTES.add("POST", f"{SUBSCRIPTION}/skip_all", ops.Subscriptions.clear_backlog)
 async def _skip_all(call: Call) -> None:
     """Clear the backlog of a subscription."""
     await _of(call).clear_backlog(call.topic, call.path["subscription"])
 
 
-@ROUTES.add("POST", f"{SUBSCRIPTION}/skip/{{messages}}", "subscriptions.skip")
+@ROUTES.add("POST", f"{SUBSCRIPTION}/skip/{{messages}}", ops.Subscriptions.skip)
 async def _skip(call: Call) -> None:
     """Skip a number of messages in each partition."""
     await _of(call).skip(call.topic, call.path["subscription"], call.path["messages"])
 
 
-@ROUTES.add("POST", f"{SUBSCRIPTION}/expireMessages/{{seconds}}", "subscriptions.expire")
+@ROUTES.add("POST", f"{SUBSCRIPTION}/expireMessages/{{seconds}}", ops.Subscriptions.expire)
 async def _expire(call: Call) -> None:
     """Expire a subscription's messages that are older than a number of seconds."""
     await _of(call).expire(call.topic, call.path["subscription"], call.path["seconds"] * 1_000)
 
 
-@ROUTES.add("POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", "subscriptions.expire")
+@ROUTES.add(
+    "POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", ops.Subscriptions.expire
+)
 async def _expire_all(call: Call) -> None:
     """Expire messages older than a number of seconds in all subscriptions."""
     for name in await _of(call).list(call.topic):
         await _of(call).expire(call.topic, name, call.path["seconds"] * 1_000)
 
 
-@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}", "subscriptions.seek")
+@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}", ops.Subscriptions.seek)
 async def _reset_to_time(call: Call) -> None:
     """Reset a subscription to the first message stored at or after a time."""
     time_ms = call.path["milliseconds"]
     await _of(call).seek(call.topic, call.path["subscription"], time_ms or InitialPosition.Earliest)
 
 
-@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor", "subscriptions.seek", body=ResetPosition)
+@ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor", ops.Subscriptions.seek, body=ResetPosition)
 async def _reset_to_message(call: Call) -> None:
     """Reset a subscription to a message."""
     where = place_of(call.body, call.topic)
@@ -150,14 +150,14 @@ async def _reset_to_message(call: Call) -> None:
         await _of(call).seek(call.topic, call.path["subscription"], where)
 
 
-@ROUTES.add("GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.stats")
+@ROUTES.add("GET", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", ops.Subscriptions.stats)
 async def _is_replicated(call: Call) -> dict[str, bool]:
     """Get whether the subscription is replicated."""
     return {call.topic: (await _of(call).stats(call.topic, call.path["subscription"])).replicated}
 
 
 @ROUTES.add(
-    "POST", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", "subscriptions.replicate", body=bool
+    "POST", f"{SUBSCRIPTION}/replicatedSubscriptionStatus", ops.Subscriptions.replicate, body=bool
 )
 async def _replicate(call: Call) -> None:
     """Replicate the subscription to the topic's other clusters."""
@@ -170,7 +170,11 @@ async def _replicate(call: Call) -> None:
 
 
 @ROUTES.add(
-    "GET", f"{SUBSCRIPTION}/position/{{number}}", "subscriptions.peek", response=bytes, media=BYTES
+    "GET",
+    f"{SUBSCRIPTION}/position/{{number}}",
+    ops.Subscriptions.peek,
+    response=bytes,
+    media=BYTES,
 )
 async def _peek(call: Call) -> web.Response:
     """Peek at the Nth unacknowledged message, counting from 1."""
@@ -189,9 +193,8 @@ async def _peek(call: Call) -> web.Response:
 @ROUTES.add(
     "POST",
     f"{SUBSCRIPTION}/analyzeBacklog",
-    "subscriptions.peek",
+    ops.Subscriptions.analyze_backlog,
     body=Position | None,
-    is_audited=False,
 )
 async def _analyze(call: Call) -> AnalyzedBacklog:
     """Count the messages of a backlog that the filter accepts, optionally from a position on."""
@@ -230,7 +233,7 @@ class BacklogsQuery(ScopedQuery):
     include_all: bool = False
 
 
-@ROUTES.add("GET", "/admin/v2/backlogs", "cluster.diagnose", query=BacklogsQuery)
+@ROUTES.add("GET", "/admin/v2/backlogs", ops.BacklogListing.list, query=BacklogsQuery)
 async def _backlogs(call: Call) -> BacklogList:
     """List the subscriptions that have a backlog, largest first, without loading topics."""
     query = call.query

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from http import HTTPStatus
 from typing import Final
 
@@ -26,27 +25,21 @@ from broker.protocols.http.rest.pulsar_policies import (
     namespace_policies,
 )
 from broker.protocols.http.rest.route import TEXT, Call, RouteTable
-from magnetar.errors import InvalidArgument, NotSupported
-from tenants.properties import changed_properties, check_changeable
+from broker.service.administration import operations as ops
+from magnetar.errors import NotSupported
 
 ROUTES: Final = RouteTable()
 TENANT: Final = "/admin/v2/tenants/{tenant}"
 NAMESPACE: Final = "/admin/v2/namespaces/{tenant}/{namespace}"
 
 
-@ROUTES.add("GET", "/admin/v2/tenants", "tenants.list", response=list[str], query=Page)
+@ROUTES.add("GET", "/admin/v2/tenants", ops.Tenants.list_tenants, response=list[str], query=Page)
 async def _tenants(call: Call) -> Listed:
     """List the tenants."""
     return page_of(await call.administration.tenants.list_tenants(), call.query)
 
 
-async def _check_clusters(call: Call, wanted: Tenant, stored: Iterable[str] = ()) -> None:
-    known = await cluster_names(call)
-    if unknown := {*(wanted.allowed_clusters or ())} - {*known, *stored}:
-        raise InvalidArgument(f"unknown cluster {min(unknown)}; known clusters: {', '.join(known)}")
-
-
-@ROUTES.add("GET", TENANT, "tenants.get")
+@ROUTES.add("GET", TENANT, ops.Tenants.get_tenant)
 async def _tenant(call: Call) -> Tenant:
     """Get a tenant."""
     tenant = await call.administration.tenants.get_tenant(call.path["tenant"])
@@ -56,11 +49,10 @@ async def _tenant(call: Call) -> Tenant:
     )
 
 
-@ROUTES.add("PUT", TENANT, "tenants.create", body=Tenant | None)
+@ROUTES.add("PUT", TENANT, ops.Tenants.create_tenant, body=Tenant | None)
 async def _create_tenant(call: Call) -> None:
     """Create a tenant."""
     wanted: Tenant = call.body or Tenant()
-    await _check_clusters(call, wanted)
     await call.administration.tenants.create_tenant(
         call.path["tenant"],
         admin_roles=wanted.admin_roles or (),
@@ -68,12 +60,10 @@ async def _create_tenant(call: Call) -> None:
     )
 
 
-@ROUTES.add("POST", TENANT, "tenants.update", body=Tenant)
+@ROUTES.add("POST", TENANT, ops.Tenants.update_tenant, body=Tenant)
 async def _update_tenant(call: Call) -> None:
     """Change a tenant."""
     wanted: Tenant = call.body
-    before = await call.administration.tenants.get_tenant(call.path["tenant"])
-    await _check_clusters(call, wanted, before.allowed_clusters)
     await call.administration.tenants.update_tenant(
         call.path["tenant"],
         admin_roles=wanted.admin_roles,
@@ -86,7 +76,7 @@ def _refuse_force(call: Call, inside: str) -> None:
         raise NotSupported(f"`force` is not supported; delete the {inside} first, and omit `force`")
 
 
-@ROUTES.add("DELETE", TENANT, "tenants.delete", query=Force, in_use=HTTPStatus.CONFLICT)
+@ROUTES.add("DELETE", TENANT, ops.Tenants.delete_tenant, query=Force, in_use=HTTPStatus.CONFLICT)
 async def _delete_tenant(call: Call) -> None:
     """Delete a tenant without namespaces."""
     _refuse_force(call, "namespaces")
@@ -94,7 +84,11 @@ async def _delete_tenant(call: Call) -> None:
 
 
 @ROUTES.add(
-    "GET", "/admin/v2/namespaces/{tenant}", "namespaces.list", response=list[str], query=Page
+    "GET",
+    "/admin/v2/namespaces/{tenant}",
+    ops.Tenants.list_namespaces,
+    response=list[str],
+    query=Page,
 )
 async def _namespaces(call: Call) -> Listed:
     """List the namespaces of a tenant."""
@@ -102,7 +96,7 @@ async def _namespaces(call: Call) -> Listed:
     return page_of(names, call.query)
 
 
-@ROUTES.add("GET", NAMESPACE, "namespaces.get")
+@ROUTES.add("GET", NAMESPACE, ops.Tenants.get_namespace)
 async def _namespace(call: Call) -> NamespacePolicies:
     """Get the policies of a namespace, by Pulsar's names."""
     found = await call.administration.tenants.get_namespace(
@@ -118,7 +112,7 @@ async def _namespace(call: Call) -> NamespacePolicies:
     )
 
 
-@ROUTES.add("PUT", NAMESPACE, "namespaces.create", body=NamespacePolicies | None)
+@ROUTES.add("PUT", NAMESPACE, ops.NamespaceCreation.create, body=NamespacePolicies | None)
 async def _create_namespace(call: Call) -> None:
     """Create a namespace."""
     wanted: NamespacePolicies = call.body or NamespacePolicies()
@@ -130,19 +124,17 @@ async def _create_namespace(call: Call) -> None:
         has_store=call.broker.parts.offloading is not None,
     )
     policies |= _replicating_to(call, wanted.replication_clusters)
-    grants = wanted_grants(call.namespace, wanted.auth_policies)
-    if properties := dict(changed_properties((), wanted.properties or {}, "namespace")):
-        check_changeable(call.broker.format_level())
-    await call.administration.tenants.create_namespace(
-        call.path["tenant"], call.path["namespace"], policies
+    await call.administration.namespace_creation.create(
+        call.namespace,
+        policies,
+        grants=wanted_grants(call.namespace, wanted.auth_policies),
+        properties=wanted.properties,
     )
-    if grants:
-        await call.administration.permissions.grant_all(call.namespace, grants)
-    if properties:
-        await call.administration.labels.set_properties(call.namespace, properties)
 
 
-@ROUTES.add("DELETE", NAMESPACE, "namespaces.delete", query=Force, in_use=HTTPStatus.CONFLICT)
+@ROUTES.add(
+    "DELETE", NAMESPACE, ops.NamespaceDeletion.delete, query=Force, in_use=HTTPStatus.CONFLICT
+)
 async def _delete_namespace(call: Call) -> None:
     """Delete a namespace without topics."""
     _refuse_force(call, "topics")
@@ -153,7 +145,7 @@ async def _exists(call: Call) -> None:
     await call.administration.tenants.get_namespace(call.path["tenant"], call.path["namespace"])
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/replication", "namespaces.get", response=list[str])
+@ROUTES.add("GET", f"{NAMESPACE}/replication", ops.Tenants.get_namespace, response=list[str])
 async def _replication(call: Call) -> object:
     """Get the replication clusters of a namespace."""
     found = await call.administration.tenants.get_namespace(
@@ -174,7 +166,7 @@ def _replicating_to(call: Call, clusters: list[str] | None) -> Changes:
 @ROUTES.add(
     "POST",
     f"{NAMESPACE}/replication",
-    "namespaces.update",
+    ops.Tenants.change_namespace_policies,
     body=ListOf[str],
     bad_value=HTTPStatus.FORBIDDEN,
 )
@@ -185,46 +177,50 @@ async def _replicate(call: Call) -> None:
     )
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/bundles", "namespaces.get")
+@ROUTES.add("GET", f"{NAMESPACE}/bundles", ops.Tenants.get_namespace)
 async def _bundles(call: Call) -> Bundles:
     """Get the bundles of a namespace; there is always exactly one."""
     await _exists(call)
     return Bundles()
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/properties", "namespaces.get")
+@ROUTES.add("GET", f"{NAMESPACE}/properties", ops.NamespaceLabels.properties)
 async def _properties(call: Call) -> dict[str, str]:
     """Get the properties of a namespace."""
     return await call.administration.labels.properties(call.namespace)
 
 
-@ROUTES.add("PUT", f"{NAMESPACE}/properties", "namespaces.update", body=MapOf[str, str])
+@ROUTES.add(
+    "PUT", f"{NAMESPACE}/properties", ops.NamespaceLabels.set_properties, body=MapOf[str, str]
+)
 async def _set_properties(call: Call) -> None:
     """Set properties of a namespace, and keep the others."""
     await call.administration.labels.set_properties(call.namespace, call.body)
 
 
-@ROUTES.add("DELETE", f"{NAMESPACE}/properties", "namespaces.update")
+@ROUTES.add("DELETE", f"{NAMESPACE}/properties", ops.NamespaceLabels.set_properties)
 async def _clear_properties(call: Call) -> None:
     """Remove all properties of a namespace."""
     removals = dict.fromkeys(await _properties(call))
     await call.administration.labels.set_properties(call.namespace, removals)
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/property/{{key}}", "namespaces.get", media=TEXT)
+@ROUTES.add("GET", f"{NAMESPACE}/property/{{key}}", ops.NamespaceLabels.get, media=TEXT)
 async def _property(call: Call) -> str | None:
     """Get a property of a namespace."""
     return (await _properties(call)).get(call.path["key"])
 
 
-@ROUTES.add("PUT", f"{NAMESPACE}/property/{{key}}/{{value}}", "namespaces.update")
+@ROUTES.add("PUT", f"{NAMESPACE}/property/{{key}}/{{value}}", ops.NamespaceLabels.set_properties)
 async def _set_property(call: Call) -> None:
     """Set a property of a namespace."""
     changes = {call.path["key"]: call.path["value"]}
     await call.administration.labels.set_properties(call.namespace, changes)
 
 
-@ROUTES.add("DELETE", f"{NAMESPACE}/property/{{key}}", "namespaces.update", media=TEXT)
+@ROUTES.add(
+    "DELETE", f"{NAMESPACE}/property/{{key}}", ops.NamespaceLabels.set_properties, media=TEXT
+)
 async def _remove_property(call: Call) -> str | None:
     """Remove a property of a namespace, and return its value."""
     key = call.path["key"]

@@ -36,6 +36,7 @@ from broker.protocols.http.rest.statistics import (
     partitioned_statistics,
     topic_statistics,
 )
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement
 from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
@@ -102,7 +103,7 @@ def _names(topic: TopicSummary) -> list[str]:
 
 async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = False) -> Listed:
     """Return one page of topic names. All partitions of a topic appear on the same page."""
-    page = await call.administration.topics.topics.list(
+    page = await call.administration.topics.list(
         call.namespace,
         page_size=call.query.page_size,
         page=call.query.page,
@@ -122,7 +123,7 @@ async def _listed(call: Call, schemes: tuple[str, ...], *, partitioned: bool = F
 @ROUTES.add(
     "GET",
     "/admin/v2/namespaces/{tenant}/{namespace}/topics",
-    "topics.list",
+    ops.Topics.list,
     response=list[str],
     query=Domains,
 )
@@ -132,28 +133,30 @@ async def _topics_of_namespace(call: Call) -> Listed:
     return await _listed(call, chosen.get(call.query.mode, ("persistent", "non-persistent")))
 
 
-@ROUTES.add("GET", NAMESPACE, "topics.list", response=list[str], query=TopicsPage)
+@ROUTES.add("GET", NAMESPACE, ops.Topics.list, response=list[str], query=TopicsPage)
 async def _topics(call: Call) -> Listed:
     """List the topics of a namespace, with one name per partition."""
     return await _listed(call, (call.path["domain"],))
 
 
-@ROUTES.add("GET", f"{NAMESPACE}/partitioned", "topics.list", response=list[str], query=TopicsPage)
+@ROUTES.add(
+    "GET", f"{NAMESPACE}/partitioned", ops.Topics.list, response=list[str], query=TopicsPage
+)
 async def _partitioned_topics(call: Call) -> Listed:
     """List the partitioned topics of a namespace."""
     return await _listed(call, (call.path["domain"],), partitioned=True)
 
 
-@ROUTES.add("PUT", TOPIC, "topics.create", body=MapOf[str, str] | None)
+@ROUTES.add("PUT", TOPIC, ops.Topics.create, body=MapOf[str, str] | None)
 async def _create(call: Call) -> None:
     """Create a topic without partitions; the body has its properties."""
-    await call.administration.topics.topics.create(call.topic, 0, call.body)
+    await call.administration.topics.create(call.topic, 0, call.body)
 
 
 @ROUTES.add(
     "PUT",
     f"{TOPIC}/partitions",
-    "topics.create",
+    ops.Topics.create,
     body=Partitions | PartitionedTopic,
     bad_value=HTTPStatus.NOT_ACCEPTABLE,
 )
@@ -167,17 +170,17 @@ async def _create_partitioned(call: Call) -> None:
             "the number of partitions must be at least 1; for a non-partitioned topic, leave"
             " /partitions out of the path"
         )
-    await call.administration.topics.topics.create(call.topic, wanted.partitions, wanted.properties)
+    await call.administration.topics.create(call.topic, wanted.partitions, wanted.properties)
 
 
-@ROUTES.add("GET", f"{TOPIC}/partitions", "topics.get", query=Creation)
+@ROUTES.add("GET", f"{TOPIC}/partitions", ops.Topics.get, query=Creation)
 async def _partitions(call: Call) -> PartitionedTopic:
     """Get the number of partitions of a topic; 0 means not partitioned.
 
     Clients request it before they produce or consume.
     """
     name = TopicName.parse(call.topic)
-    topics = call.administration.topics.topics
+    topics = call.administration.topics
     try:
         if name.persistent:
             found = await topics.get(call.topic)
@@ -191,16 +194,16 @@ async def _partitions(call: Call) -> PartitionedTopic:
     return PartitionedTopic(partitions=(made.layout or made).partitions)
 
 
-@ROUTES.add("GET", f"{TOPIC}/properties", "topics.get", response=dict[str, str])
+@ROUTES.add("GET", f"{TOPIC}/properties", ops.Topics.get, response=dict[str, str])
 async def _properties(call: Call) -> Mapping[str, str]:
     """Get the properties of a topic."""
-    return (await call.administration.topics.topics.get(call.topic)).properties
+    return (await call.administration.topics.get(call.topic)).properties
 
 
-@ROUTES.add("PUT", f"{TOPIC}/properties", "policies.set", body=MapOf[str, str] | None)
+@ROUTES.add("PUT", f"{TOPIC}/properties", ops.Topics.set_properties, body=MapOf[str, str] | None)
 async def _set_properties(call: Call) -> None:
     """Set properties of a topic, and keep the others."""
-    await call.administration.topics.topics.set_properties(call.topic, call.body or {})
+    await call.administration.topics.set_properties(call.topic, call.body or {})
 
 
 class PropertyKey(Model):
@@ -209,30 +212,30 @@ class PropertyKey(Model):
     key: str
 
 
-@ROUTES.add("DELETE", f"{TOPIC}/properties", "policies.set", query=PropertyKey)
+@ROUTES.add("DELETE", f"{TOPIC}/properties", ops.Topics.set_properties, query=PropertyKey)
 async def _remove_property(call: Call) -> None:
     """Remove a property of a topic."""
-    await call.administration.topics.topics.set_properties(call.topic, {call.query.key: None})
+    await call.administration.topics.set_properties(call.topic, {call.query.key: None})
 
 
-@ROUTES.add("POST", f"{TOPIC}/resize", "topics.resize", body=Partitions)
+@ROUTES.add("POST", f"{TOPIC}/resize", ops.Topics.resize, body=Partitions)
 async def _resize(call: Call) -> None:
     """Add or remove partitions, and keep each key in order."""
-    await call.administration.topics.topics.resize(call.topic, call.body)
+    await call.administration.topics.resize(call.topic, call.body)
 
 
 @ROUTES.add(
-    "POST", f"{TOPIC}/partitions", "topics.grow", body=Partitions, bad_value=HTTPStatus.CONFLICT
+    "POST", f"{TOPIC}/partitions", ops.Topics.grow, body=Partitions, bad_value=HTTPStatus.CONFLICT
 )
 async def _grow(call: Call) -> None:
     """Increase the number of partitions of a topic; use resize to keep keys in order."""
-    await call.administration.topics.topics.grow(call.topic, call.body)
+    await call.administration.topics.grow(call.topic, call.body)
 
 
-@ROUTES.add("DELETE", TOPIC, "topics.delete", query=Force)
+@ROUTES.add("DELETE", TOPIC, ops.Topics.delete, query=Force)
 async def _delete(call: Call, *, partitioned: bool = False) -> None:
     """Delete a topic with its messages."""
-    topics = call.administration.topics.topics
+    topics = call.administration.topics
     if TopicName.parse(call.topic).persistent:
         with suppress(TopicNotFound):  # an interrupted deletion is finished below
             if bool((await topics.get(call.topic)).partitions) != partitioned:
@@ -244,23 +247,23 @@ async def _delete(call: Call, *, partitioned: bool = False) -> None:
     await topics.delete(call.topic, call.query.force)
 
 
-@ROUTES.add("DELETE", f"{TOPIC}/partitions", "topics.delete", query=Force)
+@ROUTES.add("DELETE", f"{TOPIC}/partitions", ops.Topics.delete, query=Force)
 async def _delete_partitioned(call: Call) -> None:
     """Delete a topic with its partitions."""
     await _delete(call, partitioned=True)
 
 
 async def _stats(call: Call) -> TopicStats:
-    return await call.administration.topics.topics.stats(call.topic)
+    return await call.administration.topics.stats(call.topic)
 
 
-@ROUTES.add("GET", f"{TOPIC}/stats", "topics.stats", query=Details)
+@ROUTES.add("GET", f"{TOPIC}/stats", ops.Topics.stats, query=Details)
 async def _statistics(call: Call) -> Topic:
     """Get a topic's rates, sizes, producers and subscriptions."""
     return topic_statistics(await _stats(call), call.query)
 
 
-@ROUTES.add("GET", f"{TOPIC}/partitioned-stats", "topics.stats", query=EachPartition)
+@ROUTES.add("GET", f"{TOPIC}/partitioned-stats", ops.Topics.stats, query=EachPartition)
 async def _partitioned_statistics(call: Call) -> Partitioned:
     """Get the statistics of a partitioned topic."""
     return partitioned_statistics(await _stats(call), call.query, each=call.query.per_partition)
@@ -270,7 +273,7 @@ async def _refuse_partitioned(call: Call) -> None:
     """Raise NotSupported if the topic is partitioned."""
     name = TopicName.parse(call.topic)
     if name.persistent and name.partition < 0:
-        found = await call.administration.topics.topics.get(call.topic)
+        found = await call.administration.topics.get(call.topic)
         if found.partitions:
             raise NotSupported(
                 f"this call needs a single partition: {name.full} has {found.partitions}"
@@ -280,7 +283,7 @@ async def _refuse_partitioned(call: Call) -> None:
 
 async def _last_id(call: Call) -> MessageId | None:
     await _refuse_partitioned(call)
-    return next(iter(await call.administration.topics.messages.last_ids(call.topic)), None)
+    return next(iter(await call.administration.messages.last_ids(call.topic)), None)
 
 
 class LedgerRange(Model):
@@ -290,7 +293,7 @@ class LedgerRange(Model):
     limit: int = MAX_LEDGERS
 
 
-@ROUTES.add("GET", f"{TOPIC}/placement", "topics.stats", query=LedgerRange)
+@ROUTES.add("GET", f"{TOPIC}/placement", ops.Placement.of_topic, query=LedgerRange)
 async def _placement(call: Call) -> TopicPlacement:
     """Get the ledgers of a topic, with the bookies of each fragment."""
     return await call.administration.placement.of_topic(
@@ -304,7 +307,7 @@ class WithMetadata(Model):
     metadata: bool = False
 
 
-@ROUTES.add("GET", f"{TOPIC}/internalStats", "topics.stats", query=WithMetadata)
+@ROUTES.add("GET", f"{TOPIC}/internalStats", ops.Topics.stats, query=WithMetadata)
 async def _internal_statistics(call: Call) -> Internal:
     """Get the ledgers and cursors of a topic."""
     last = position_of(await _last_id(call))
@@ -319,7 +322,7 @@ async def _internal_statistics(call: Call) -> Internal:
 
 async def _add_mark_delete_positions(call: Call, internal: Internal) -> None:
     """Give each cursor the entry before its first unacknowledged message, if that can be read."""
-    subscriptions = call.administration.topics.subscriptions
+    subscriptions = call.administration.subscriptions
     for cursor in internal.cursors.values():
         if not cursor.messages_backlog:
             cursor.mark_delete_position = internal.last_confirmed_entry
@@ -334,10 +337,10 @@ async def _add_mark_delete_positions(call: Call, internal: Internal) -> None:
                         cursor.mark_delete_position = f"{first.ledger_id}:{first.entry_id - 1}"
 
 
-@ROUTES.add("GET", f"{TOPIC}/partitioned-internalStats", "topics.stats")
+@ROUTES.add("GET", f"{TOPIC}/partitioned-internalStats", ops.Topics.stats)
 async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
     """Get the ledgers and cursors of each partition."""
-    last_ids = await call.administration.topics.messages.last_ids(call.topic)
+    last_ids = await call.administration.messages.last_ids(call.topic)
     last = {one.partition: one for one in last_ids}
     partitions = (await _stats(call)).partitions
     return PartitionedInternal(
@@ -351,18 +354,18 @@ async def _partitioned_internal_statistics(call: Call) -> PartitionedInternal:
     )
 
 
-@ROUTES.add("GET", f"{TOPIC}/lastMessageId", "messages.last_ids")
+@ROUTES.add("GET", f"{TOPIC}/lastMessageId", ops.Messages.last_ids)
 async def _last_message_id(call: Call) -> Position:
     """Get the id of the newest message; -1 means that there is none."""
     return position_of(await _last_id(call))
 
 
-@ROUTES.add("GET", f"{TOPIC}/messageid/{{milliseconds}}", "messages.first_ids")
+@ROUTES.add("GET", f"{TOPIC}/messageid/{{milliseconds}}", ops.Messages.first_ids)
 async def _first_message_id(call: Call) -> Position:
     """Get the id of the first message stored at or after a time."""
     await _refuse_partitioned(call)
     from_ms = call.path["milliseconds"]
-    found = await call.administration.topics.messages.first_ids(call.topic, from_ms)
+    found = await call.administration.messages.first_ids(call.topic, from_ms)
     if not found:
         raise MessageNotFound(
             f"{call.topic} has no message stored at or after {from_ms} ms since 1970"
@@ -370,20 +373,20 @@ async def _first_message_id(call: Call) -> Position:
     return position_of(found[0])
 
 
-@ROUTES.add("GET", f"{TOPIC}/offset/{{offset}}", "messages.first_ids")
+@ROUTES.add("GET", f"{TOPIC}/offset/{{offset}}", ops.Messages.id_at)
 async def _message_id_at(call: Call) -> Position:
     """Get the id of the message at an offset, in the form that resetcursor takes."""
-    messages = call.administration.topics.messages
+    messages = call.administration.messages
     return position_of(await messages.id_at(call.topic, call.path["offset"]))
 
 
 @ROUTES.add(
-    "GET", f"{TOPIC}/examinemessage", "messages.get", response=bytes, media=BYTES, query=Examined
+    "GET", f"{TOPIC}/examinemessage", ops.Messages.get, response=bytes, media=BYTES, query=Examined
 )
 async def _examine(call: Call) -> web.Response:
     """Get the first message of the Nth entry from the start or the end of a topic."""
     await _refuse_partitioned(call)
-    ledgers = (await call.administration.topics.topics.stats(call.topic)).ledgers
+    ledgers = (await call.administration.topics.stats(call.topic)).ledgers
     entries = sum(ledger.entries for ledger in ledgers)
     if not entries:
         raise InvalidArgument(f"cannot examine {call.topic}: it stores no messages")
@@ -393,54 +396,52 @@ async def _examine(call: Call) -> web.Response:
     for ledger in ledgers:
         if 0 <= entry_id < ledger.entries:
             place = MessageId(TopicName.parse(call.topic).partition, ledger.ledger_id, entry_id, 0)
-            return message_response(
-                await call.administration.topics.messages.get(call.topic, place)
-            )
+            return message_response(await call.administration.messages.get(call.topic, place))
         entry_id -= ledger.entries
     raise MessageNotFound(f"position {number} is out of range: {call.topic} has {entries} entries")
 
 
-@ROUTES.add("PUT", f"{TOPIC}/unload", "topics.unload")
+@ROUTES.add("PUT", f"{TOPIC}/unload", ops.Topics.unload)
 async def _unload(call: Call) -> None:
     """Unload a topic; its next use loads it again."""
-    await call.administration.topics.topics.unload(call.topic)
+    await call.administration.topics.unload(call.topic)
 
 
-@ROUTES.add("POST", f"{TOPIC}/terminate", "topics.terminate")
+@ROUTES.add("POST", f"{TOPIC}/terminate", ops.Topics.terminate)
 async def _terminate(call: Call) -> Position:
     """Terminate a topic permanently, and return the id of its last message."""
     await _refuse_partitioned(call)
-    last = await call.administration.topics.topics.terminate(call.topic)
+    last = await call.administration.topics.terminate(call.topic)
     return position_of(next(iter(last), None))
 
 
-@ROUTES.add("POST", f"{TOPIC}/terminate/partitions", "topics.terminate")
+@ROUTES.add("POST", f"{TOPIC}/terminate/partitions", ops.Topics.terminate)
 async def _terminate_partitions(call: Call) -> dict[int, Position]:
     """Terminate a partitioned topic, and return the last id of each non-empty partition."""
-    if not (await call.administration.topics.topics.get(call.topic)).partitions:
+    if not (await call.administration.topics.get(call.topic)).partitions:
         raise NotSupported(f"{call.topic} is not partitioned; leave /partitions out of the path")
-    last = await call.administration.topics.topics.terminate(call.topic)
+    last = await call.administration.topics.terminate(call.topic)
     return {message_id.partition: position_of(message_id) for message_id in last}
 
 
-@ROUTES.add("PUT", f"{TOPIC}/compaction", "topics.compact")
+@ROUTES.add("PUT", f"{TOPIC}/compaction", ops.Topics.compact)
 async def _compact(call: Call) -> None:
     """Start to compact a topic."""
-    await call.administration.topics.topics.compact(call.topic)
+    await call.administration.topics.compact(call.topic)
 
 
-@ROUTES.add("GET", f"{TOPIC}/compaction", "topics.stats")
+@ROUTES.add("GET", f"{TOPIC}/compaction", ops.Topics.stats)
 async def _compaction(call: Call) -> CompactionStatus:
     """Get the status of a topic's compaction."""
-    state = (await call.administration.topics.topics.stats(call.topic)).compaction
+    state = (await call.administration.topics.stats(call.topic)).compaction
     state = state or CompactionStats()
     return CompactionStatus.model_validate({"status": state.status, "last_error": state.last_error})
 
 
-@ROUTES.add("DELETE", f"{TOPIC}/truncate", "topics.truncate")
+@ROUTES.add("DELETE", f"{TOPIC}/truncate", ops.Topics.truncate)
 async def _truncate(call: Call) -> None:
     """Delete all messages of a topic."""
-    await call.administration.topics.topics.truncate(call.topic)
+    await call.administration.topics.truncate(call.topic)
 
 
 class IdleNames(Model):
@@ -450,10 +451,10 @@ class IdleNames(Model):
     prefix: Name = ""
 
 
-@ROUTES.add("DELETE", f"{TOPIC}/producerNames", "topics.forget_producers", query=IdleNames)
+@ROUTES.add("DELETE", f"{TOPIC}/producerNames", ops.Topics.forget_producers, query=IdleNames)
 async def _forget_producers(call: Call) -> int:
     """Forget the producer names that are no longer used, and return their number."""
-    return await call.administration.topics.topics.forget_producers(
+    return await call.administration.topics.forget_producers(
         call.topic, call.query.idle_ms, prefix=call.query.prefix
     )
 
@@ -461,7 +462,7 @@ async def _forget_producers(call: Call) -> int:
 @ROUTES.add(
     "GET",
     f"{TOPIC}/ledger/{{ledger}}/entry/{{entry}}",
-    "messages.get",
+    ops.Messages.get,
     response=bytes,
     media=BYTES,
     query=InBatch,
@@ -474,4 +475,4 @@ async def _message(call: Call) -> web.Response:
         call.path["entry"],
         call.query.batch_index,
     )
-    return message_response(await call.administration.topics.messages.get(call.topic, place))
+    return message_response(await call.administration.messages.get(call.topic, place))

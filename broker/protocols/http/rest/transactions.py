@@ -15,6 +15,7 @@ from broker.protocols.http.rest.models import Lookup, Model, PartitionedTopic
 from broker.protocols.http.rest.processes import LookupQuery, lookup_result
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.protocols.http.rest.topics import Creation
+from broker.service.administration import operations as ops
 from magnetar.errors import ResourceNotFound, TransactionNotFound
 
 ROUTES: Final = RouteTable()
@@ -38,7 +39,7 @@ class TransactionMetadata(Model):
     acked_partitions: dict[str, dict[str, dict[str, str]]]
 
 
-@ROUTES.add("GET", f"/admin/v2/{_ASSIGNMENT}/partitions", "cluster.get", query=Creation)
+@ROUTES.add("GET", f"/admin/v2/{_ASSIGNMENT}/partitions", ops.ANY_ROLE, query=Creation)
 async def _coordinators(_: Call) -> PartitionedTopic:
     """Get the number of transaction coordinators."""
     return PartitionedTopic(partitions=PULSAR_COORDINATORS)
@@ -47,7 +48,7 @@ async def _coordinators(_: Call) -> PartitionedTopic:
 @ROUTES.add(
     "GET",
     f"/lookup/v2/topic/{_ASSIGNMENT}-partition-{{coordinator}}",
-    "cluster.get",
+    ops.ANY_ROLE,
     query=LookupQuery,
 )
 async def _lookup(call: Call) -> Lookup:
@@ -56,7 +57,9 @@ async def _lookup(call: Call) -> Lookup:
 
 
 @ROUTES.add(
-    "GET", "/admin/v3/transactions/transactionMetadata/{coordinator}/{transaction}", "cluster.state"
+    "GET",
+    "/admin/v3/transactions/transactionMetadata/{coordinator}/{transaction}",
+    ops.ClusterView.history,
 )
 async def _metadata(call: Call) -> TransactionMetadata:
     """Get the state, topics and subscriptions of a transaction that has not ended."""

@@ -8,6 +8,7 @@ from pydantic import Field
 
 from broker.protocols.http.rest.models import ListOf, Model
 from broker.protocols.http.rest.route import Call, RouteTable
+from broker.service.administration import operations as ops
 from magnetar.admin.values import AccessKey, UserInfo
 from tenants.users import user_info
 
@@ -56,19 +57,19 @@ def _user(call: Call) -> tuple[str, str]:
     return call.path.get("tenant", ""), call.path["user"]
 
 
-@ROUTES.add("GET", "{scope}/users", "users.list", scopes=SCOPES)
+@ROUTES.add("GET", "{scope}/users", ops.Users.list, scopes=SCOPES)
 async def _list(call: Call) -> list[str]:
     """List the users of {scope}."""
     return await call.administration.users.list(call.path.get("tenant", ""))
 
 
-@ROUTES.add("GET", USER, "users.list", scopes=SCOPES)
+@ROUTES.add("GET", USER, ops.Users.get, scopes=SCOPES)
 async def _get(call: Call) -> UserInfo:
     """Get a user of {scope}."""
     return user_info(await call.administration.users.get(*_user(call)))
 
 
-@ROUTES.add("PUT", USER, "users.set", scopes=SCOPES, body=NewUser)
+@ROUTES.add("PUT", USER, ops.Users.create, scopes=SCOPES, body=NewUser)
 async def _create(call: Call) -> None:
     """Create a user of {scope}."""
     new = call.body
@@ -77,20 +78,20 @@ async def _create(call: Call) -> None:
     )
 
 
-@ROUTES.add("GET", f"{USER}/export", "users.export", scopes=SCOPES, is_audited=True)
+@ROUTES.add("GET", f"{USER}/export", ops.Users.export, scopes=SCOPES)
 async def _export(call: Call) -> ExportedUser:
     """Export a user of {scope}."""
     found = await call.administration.users.export(*_user(call))
     return ExportedUser(groups=[*found.groups], password_hash=found.password_hash)
 
 
-@ROUTES.add("DELETE", USER, "users.set", scopes=SCOPES)
+@ROUTES.add("DELETE", USER, ops.Users.delete, scopes=SCOPES)
 async def _delete(call: Call) -> None:
     """Delete a user of {scope}."""
     await call.administration.users.delete(*_user(call))
 
 
-@ROUTES.add("PUT", f"{USER}/password", "users.set", scopes=SCOPES, body=NewPassword)
+@ROUTES.add("PUT", f"{USER}/password", ops.Users.set_password, scopes=SCOPES, body=NewPassword)
 async def _set_password(call: Call) -> None:
     """Set the password of a user of {scope}."""
     await call.administration.users.set_password(
@@ -98,19 +99,21 @@ async def _set_password(call: Call) -> None:
     )
 
 
-@ROUTES.add("DELETE", f"{USER}/previousPassword", "users.set", scopes=SCOPES)
+@ROUTES.add("DELETE", f"{USER}/previousPassword", ops.Users.end_rotation, scopes=SCOPES)
 async def _end_rotation(call: Call) -> None:
     """End the password rotation of a user of {scope}."""
     await call.administration.users.end_rotation(*_user(call))
 
 
-@ROUTES.add("PUT", f"{USER}/groups", "users.set", scopes=SCOPES, body=ListOf[str])
+@ROUTES.add("PUT", f"{USER}/groups", ops.Users.set_groups, scopes=SCOPES, body=ListOf[str])
 async def _set_groups(call: Call) -> None:
     """Replace the groups of a user of {scope}."""
     await call.administration.users.set_groups(*_user(call), call.body)
 
 
-@ROUTES.add("POST", f"{USER}/accessKeys", "users.set", scopes=SCOPES, body=NewAccessKey)
+@ROUTES.add(
+    "POST", f"{USER}/accessKeys", ops.Users.create_access_key, scopes=SCOPES, body=NewAccessKey
+)
 async def _create_access_key(call: Call) -> AccessKey:
     """Create an access key for a user of {scope}."""
     return await call.administration.users.create_access_key(
@@ -118,13 +121,15 @@ async def _create_access_key(call: Call) -> AccessKey:
     )
 
 
-@ROUTES.add("DELETE", f"{USER}/accessKeys/{{accessKey}}", "users.set", scopes=SCOPES)
+@ROUTES.add(
+    "DELETE", f"{USER}/accessKeys/{{accessKey}}", ops.Users.delete_access_key, scopes=SCOPES
+)
 async def _delete_access_key(call: Call) -> None:
     """Delete an access key of a user of {scope}."""
     await call.administration.users.delete_access_key(*_user(call), call.path["accessKey"])
 
 
-@ROUTES.add("POST", "/admin/v2/accessKeys/reencrypt", "users.reencrypt")
+@ROUTES.add("POST", "/admin/v2/accessKeys/reencrypt", ops.Users.reencrypt_access_keys)
 async def _reencrypt(call: Call) -> int:
     """Encrypt all secret keys with the current key, and count those that changed."""
     return await call.administration.users.reencrypt_access_keys()

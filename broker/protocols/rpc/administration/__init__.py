@@ -1,6 +1,7 @@
 """Administration over gRPC.
 
 - `service`: the `Admin` service, which parses, authorizes and dispatches each call
+- `serves`: says which operation a handler serves
 - `tenant_calls`, `topic_calls`, `permission_calls`, `acl_calls`, `access_calls`, `cluster_calls`,
   `schema_calls`, `exchange_calls`, `unclaimed_calls`: the handlers by subject, which call
   `broker.service.administration`

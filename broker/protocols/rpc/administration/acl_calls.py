@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
 from magnetar.admin.codec import fill, read
 from magnetar.wire import admin_pb2 as pb
@@ -15,28 +17,34 @@ class AclCalls:
         self._acls = administration.acls
         self._patterns = administration.pattern_permissions
 
+    @serves(ops.Acls.create)
     async def CreateAcls(self, request: pb.CreateAclsRequest, _reply: pb.DoneReply) -> None:
         await self._acls.create(request.namespace, [read(Acl, one) for one in request.acls])
 
+    @serves(ops.Acls.list)
     async def ListAcls(self, request: pb.AclFilterRequest, reply: pb.AclsReply) -> None:
         for one in await self._acls.list(request.namespace, read(AclFilter, request.filter)):
             fill(reply.acls.add(), one)
 
+    @serves(ops.Acls.delete)
     async def DeleteAcls(self, request: pb.AclFilterRequest, reply: pb.AclsReply) -> None:
         for one in await self._acls.delete(request.namespace, read(AclFilter, request.filter)):
             fill(reply.acls.add(), one)
 
+    @serves(ops.PatternPermissions.set)
     async def SetPatternPermission(
         self, request: pb.PatternPermissionRequest, _reply: pb.DoneReply
     ) -> None:
         await self._patterns.set(request.namespace, read(PatternPermission, request.permission))
 
+    @serves(ops.PatternPermissions.list)
     async def ListPatternPermissions(
         self, request: pb.PatternPermissionRequest, reply: pb.PatternPermissionsReply
     ) -> None:
         for one in await self._patterns.list(request.namespace):
             fill(reply.permissions.add(), one)
 
+    @serves(ops.PatternPermissions.delete)
     async def DeletePatternPermission(
         self, request: pb.PatternPermissionRequest, reply: pb.PatternPermissionsReply
     ) -> None:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
 from broker.protocols.rpc.administration.peers import Peers
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from ledger.backup.limits import MAX_PAUSE_S
 from ledger.backup.participant import CutLost, CutRequest, CutResponse, CutStep
 from magnetar.admin.codec import fill
@@ -21,18 +23,23 @@ class BackupCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._backups = administration.backups
 
+    @serves(ops.Backups.start)
     async def StartBackup(self, request: pb.StartBackupRequest, reply: pb.BackupReply) -> None:
         fill(reply.backup, await self._backups.start(full=request.full, keep=request.keep))
 
+    @serves(ops.Backups.status)
     async def GetBackupStatus(self, _: pb.BackupsRequest, reply: pb.BackupStatusReply) -> None:
         fill(reply, await self._backups.status())
 
+    @serves(ops.Backups.cancel)
     async def CancelBackup(self, request: pb.CancelBackupRequest, reply: pb.BackupReply) -> None:
         fill(reply.backup, await self._backups.cancel(request.backup_id))
 
+    @serves(ops.Backups.list)
     async def ListBackups(self, _: pb.BackupsRequest, reply: pb.ListBackupsReply) -> None:
         fill(reply, await self._backups.list())
 
+    @serves(ops.Backups.restore_topic)
     async def RestoreTopic(
         self, request: pb.RestoreTopicRequest, reply: pb.TopicRestoreReply
     ) -> None:
@@ -45,9 +52,11 @@ class BackupCalls:
         )
         fill(reply.restore, restore)
 
+    @serves(ops.Backups.restore_status)
     async def GetRestoreStatus(self, _: pb.BackupsRequest, reply: pb.TopicRestoreReply) -> None:
         fill(reply.restore, await self._backups.restore_status())
 
+    @serves(ops.Backups.step)
     async def StepBackup(self, request: pb.StepBackupRequest, reply: pb.StepBackupReply) -> None:
         if request.step not in [*CutStep] or request.max_pause_ms > MAX_PAUSE_S * 1000:
             raise InvalidArgument(

@@ -9,7 +9,9 @@ from google.protobuf.message import Message
 
 from broker.cluster.balance.peer import Peer
 from broker.protocols.rpc.administration.peers import Peers
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
 from magnetar.admin.transport import Reply, invoke
@@ -33,7 +35,7 @@ class BalanceCalls:
     """Handles the balancing calls, forwarding each to the broker that it names."""
 
     def __init__(self, administration: AdministrationApi) -> None:
-        self._balancer = administration.balancer
+        self._balancer = administration.steps.balancer
 
     def _peer(self, request: Request) -> Peer:
         peer = self._balancer.peer(request.broker_id)
@@ -43,24 +45,30 @@ class BalanceCalls:
             )
         return peer
 
+    @serves(ops.Members.load)
     async def GetBrokerLoad(self, request: pb.BrokerRequest, reply: pb.BrokerLoadReply) -> None:
         fill(reply.load, await self._peer(request).load())
 
+    @serves(ops.Members.drain)
     async def DrainBroker(self, request: pb.DrainBrokerRequest, reply: pb.CountReply) -> None:
         reply.count = await self._peer(request).drain(not request.resume)
 
+    @serves(ops.Operation("brokers.move_topic", is_audited=True))
     async def ExpectTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).expect(request.topic)
 
+    @serves(ops.Operation("brokers.move_topic", is_audited=True))
     async def HandOffTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).hand_off(request.topic, request.target_id)
 
+    @serves(ops.Operation("brokers.move_topic"))
     async def TakeOverTopic(self, request: pb.TakeOverTopicRequest, _: pb.DoneReply) -> None:
         if not await self._peer(request).take_over([request.topic], request.owner_address):
             raise NotOwner(
                 f"this broker does not take {request.topic} over from {request.owner_address}"
             )
 
+    @serves(ops.Operation("brokers.move_topic"))
     async def TakeOverTopics(
         self, request: pb.TakeOverTopicsRequest, reply: pb.TakeOverTopicsReply
     ) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import ConnectionFilter
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.codec import fill, page_of
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
@@ -15,6 +17,7 @@ class ConnectionCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._connections = administration.connections
 
+    @serves(ops.ClientConnections.list)
     async def ListConnections(
         self, request: pb.ListConnectionsRequest, reply: pb.ConnectionsReply
     ) -> None:
@@ -29,6 +32,7 @@ class ConnectionCalls:
         page = page_of(request.page)
         fill(reply, await self._connections.list(wanted, page, request.after, only_here=only_here))
 
+    @serves(ops.ClientConnections.close)
     async def CloseConnections(
         self, request: pb.CloseConnectionsRequest, reply: pb.ClosedConnectionsReply
     ) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from typing import Final
 
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.importer import off_loop
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
 from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
@@ -21,6 +23,7 @@ class DefinitionCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._api = administration
 
+    @serves(ops.DefinitionsImporter.run)
     async def ImportDefinitions(
         self, request: pb.ImportDefinitionsRequest, reply: pb.DefinitionsReply
     ) -> None:
@@ -38,6 +41,7 @@ class DefinitionCalls:
                     lambda: json.dumps(definitions.report(), default=_fields, separators=(",", ":"))
                 )
 
+    @serves(ops.DefinitionsExporter.of_namespaces)
     async def ExportDefinitions(
         self, request: pb.ExportDefinitionsRequest, reply: pb.DefinitionsReply
     ) -> None:

@@ -7,8 +7,10 @@ from collections.abc import Sequence
 from broker.features.groups.api import MirroredOffset
 from broker.features.groups.share_requests import SharePosition
 from broker.protocols.rpc.administration.peers import Peers
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.groups.values import ResetTarget
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.codec import fill, page_of, read
 from magnetar.admin.group_values import OffsetReset
 from magnetar.admin.transport import invoke
@@ -18,19 +20,22 @@ from metadata.brokers import BrokerRegistration
 
 class GroupCalls:
     def __init__(self, administration: AdministrationApi) -> None:
-        self._mirror = administration.offset_mirror
-        self._shares = administration.shares
+        self._mirror = administration.steps.offset_mirror
+        self._shares = administration.steps.shares
         self._groups = administration.groups
         self._listing = administration.group_listing
 
+    @serves(ops.GroupListing.list)
     async def ListGroups(self, request: pb.ListGroupsRequest, reply: pb.ListGroupsReply) -> None:
         page = page_of(request.page)
         fill(reply, await self._listing.list(request.tenant, request.namespace, page))
 
+    @serves(ops.ConsumerGroups.get)
     async def GetGroup(self, request: pb.GroupRequest, reply: pb.GetGroupReply) -> None:
         found = await self._groups.get(request.namespace, request.group, request.forwarded)
         fill(reply.group, found)
 
+    @serves(ops.ConsumerGroups.preview_reset)
     async def PreviewGroupReset(
         self, request: pb.PreviewGroupResetRequest, reply: pb.PreviewGroupResetReply
     ) -> None:
@@ -40,12 +45,15 @@ class GroupCalls:
         )
         fill(reply.reset, found)
 
+    @serves(ops.ConsumerGroups.reset)
     async def ResetGroup(self, request: pb.ResetGroupRequest, _: pb.DoneReply) -> None:
         await self._groups.reset(read(OffsetReset, request), request.forwarded)
 
+    @serves(ops.ConsumerGroups.delete)
     async def DeleteGroup(self, request: pb.GroupRequest, _: pb.DoneReply) -> None:
         await self._groups.delete(request.namespace, request.group, request.forwarded)
 
+    @serves(ops.BETWEEN_BROKERS)
     async def MirrorOffsets(
         self, request: pb.MirrorOffsetsRequest, reply: pb.MirrorOffsetsReply
     ) -> None:
@@ -69,6 +77,7 @@ class GroupCalls:
         reply.done.extend(done)
         reply.offsets.extend(offsets[index].offset for index in done)  # for release 0.3
 
+    @serves(ops.BETWEEN_BROKERS)
     async def PositionShareGroup(
         self, request: pb.PositionShareGroupRequest, reply: pb.PositionShareGroupReply
     ) -> None:

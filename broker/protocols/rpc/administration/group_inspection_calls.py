@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.groups.values import (
     CoordinatedGroups,
     CoordinatorGroups,
@@ -13,7 +15,7 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
-from broker.service.administration.requests import AdministrationApi
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.codec import fill, read
 from magnetar.admin.transport import Transport, invoke
 from magnetar.runtime.clock import yield_to_loop
@@ -24,8 +26,9 @@ class GroupInspectionCalls:
     """The lists are converted by hand, because the codec is too slow for a row per group."""
 
     def __init__(self, administration: AdministrationApi) -> None:
-        self._here = administration.here.inspection.groups
+        self._here = administration.steps.here.inspection.groups
 
+    @serves(ops.GroupListing.list)
     async def ListCoordinatedGroups(
         self, request: pb.ListCoordinatedGroupsRequest, reply: pb.ListCoordinatedGroupsReply
     ) -> None:
@@ -36,18 +39,21 @@ class GroupInspectionCalls:
                 added.groups.add(**row._asdict())
             await yield_to_loop()
 
+    @serves(ops.GroupListing.list)
     async def ListGroupLags(
         self, request: pb.ListGroupLagsRequest, reply: pb.ListGroupLagsReply
     ) -> None:
         for one in await self._here.lags(request.prefix, request.with_subscriptions):
             reply.partitions.add(**one._asdict())
 
+    @serves(ops.GroupListing.list)
     async def ListTopicGroups(
         self, request: pb.ListTopicGroupsRequest, reply: pb.ListTopicGroupsReply
     ) -> None:
         for one in await self._here.of_topics(request.topics):
             fill(reply.topics.add(), one)
 
+    @serves(ops.BETWEEN_BROKERS)
     async def LocateGroup(self, request: pb.LocateGroupRequest, reply: pb.LocateGroupReply) -> None:
         fill(reply.place, await self._here.locate(request.topic, read(OffsetQuery, request.query)))
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from broker.api.half_messages import Decide, Decision, HalfMessage, OverduePage
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from magnetar.abridge import quoted
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.admin.transport import Transport, invoke
@@ -17,8 +19,9 @@ _BY_NUMBER = {number: one for one, number in _OUTCOMES.items()}
 
 class HalfMessageCalls:
     def __init__(self, administration: AdministrationApi) -> None:
-        self._here = administration.here.half_messages
+        self._here = administration.steps.here.half_messages
 
+    @serves(ops.BETWEEN_BROKERS)
     async def DecideScheduled(
         self, request: pb.DecideScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
@@ -30,6 +33,7 @@ class HalfMessageCalls:
         decide = Decide(scheduled_id, Decision(request.decision), dict(request.properties))
         reply.outcome = _OUTCOMES[await self._here.decide(request.topic, decide)]
 
+    @serves(ops.BETWEEN_BROKERS)
     async def ListOverdue(self, request: pb.ListOverdueRequest, reply: pb.ListOverdueReply) -> None:
         messages, reply.next_page = await self._here.overdue(request.topic, request.page)
         for one in messages:

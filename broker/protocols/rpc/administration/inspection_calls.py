@@ -10,14 +10,16 @@ from typing import Any, Final
 
 from broker.protocols.rpc.administration.group_inspection_calls import RemoteGroups
 from broker.protocols.rpc.administration.queue_list_calls import figures_in
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.cluster.inspection import (
     OwnerTrace,
     Symptoms,
     TraceTarget,
     UsageReport,
 )
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.queues.local import FiguresReport
-from broker.service.administration.requests import AdministrationApi
 from broker.service.administration.search.values import (
     PartitionMatches,
     SearchPosition,
@@ -56,8 +58,9 @@ class InspectionCalls:
         self._search = administration.search
         self._trace = administration.trace
         self._diagnosis = administration.diagnosis
-        self._here = administration.here.inspection
+        self._here = administration.steps.here.inspection
 
+    @serves(ops.TopicSearch.page)
     async def SearchMessages(
         self, request: pb.SearchMessagesRequest, reply: pb.SearchMessagesReply
     ) -> None:
@@ -78,6 +81,7 @@ class InspectionCalls:
         )
         await _fill_in_turns(reply, found)
 
+    @serves(ops.TopicSearch.page)
     async def SearchPartition(
         self, request: pb.SearchPartitionRequest, reply: pb.SearchPartitionReply
     ) -> None:
@@ -85,6 +89,7 @@ class InspectionCalls:
         found = await self._here.search(request.topic, query, position, request.max_messages)
         await _fill_in_turns(reply.matches, found)
 
+    @serves(ops.RoutedTrace.of)
     async def TraceMessage(
         self, request: pb.TraceMessageRequest, reply: pb.TraceMessageReply
     ) -> None:
@@ -97,10 +102,12 @@ class InspectionCalls:
             trace = await self._trace.of(request.topic, message_id)
         fill(reply.trace, trace)
 
+    @serves(ops.Diagnosis.findings)
     async def Diagnose(self, request: pb.DiagnoseRequest, reply: pb.DiagnoseReply) -> None:
         for one in await self._diagnosis.findings(request.topic):
             fill(reply.findings.add(), one)
 
+    @serves(ops.ClusterView.usage)
     async def ListTopicUsage(
         self, request: pb.ListTopicUsageRequest, reply: pb.ListTopicUsageReply
     ) -> None:
@@ -119,11 +126,13 @@ class InspectionCalls:
             if number % ROWS_PER_TURN == 0:
                 await yield_to_loop()
 
+    @serves(ops.ClusterView.usage)
     async def ListSymptoms(
         self, request: pb.ListSymptomsRequest, reply: pb.ListSymptomsReply
     ) -> None:
         fill(reply, await self._here.symptoms(request.topic))
 
+    @serves(ops.ClusterView.history)
     async def GetBrokerHistory(
         self, request: pb.BrokerHistoryRequest, reply: pb.BrokerHistoryReply
     ) -> None:
@@ -132,6 +141,7 @@ class InspectionCalls:
             del fields["reporting_brokers"]
             reply.samples.add(**fields)
 
+    @serves(ops.BETWEEN_BROKERS)
     async def GetTopicHistory(
         self, request: pb.TopicHistoryRequest, reply: pb.TopicHistoryReply
     ) -> None:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from broker.api.requests import InitialPosition, Joining, SubscriptionKind
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.partitions.operation_values import (
     PartitionSubscription,
     Prepared,
     Proposal,
 )
-from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import NotSupported
 from magnetar.wire import admin_pb2 as pb
@@ -20,8 +22,9 @@ class OperationCalls:
     """Handles the prepare and apply steps at a partition's owner."""
 
     def __init__(self, administration: AdministrationApi) -> None:
-        self._here = administration.here.operations
+        self._here = administration.steps.here.operations
 
+    @serves(ops.BETWEEN_BROKERS)
     async def PrepareOperation(
         self, request: pb.PrepareOperationRequest, reply: pb.PrepareOperationReply
     ) -> None:
@@ -53,9 +56,11 @@ class OperationCalls:
                 settings=_settings_message(one.settings),
             )
 
+    @serves(ops.BETWEEN_BROKERS)
     async def ApplyOperation(self, request: pb.ApplyOperationRequest, reply: pb.CountReply) -> None:
         reply.count = await self._here.apply(request.topic, request.key, request.operation_id)
 
+    @serves(ops.BETWEEN_BROKERS)
     async def GetReachedEpoch(self, request: pb.ReachedEpochRequest, reply: pb.CountReply) -> None:
         reply.count = await self._here.reached_epoch(
             request.topic, request.subscription, request.peer

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.clients.operations import one_place
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.codec import fill
 from magnetar.admin.values import Permission
-from magnetar.errors import InvalidArgument
 from magnetar.wire import admin_pb2 as pb
 
 
@@ -13,10 +15,10 @@ class PermissionCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._permissions = administration.permissions
 
+    @serves(ops.Permissions.grant)
     async def GrantPermission(
         self, request: pb.GrantPermissionRequest, reply: pb.PermissionsReply
     ) -> None:
-        _check_one_place(request)
         _fill_reply(
             reply,
             await self._permissions.grant(
@@ -29,10 +31,10 @@ class PermissionCalls:
             ),
         )
 
+    @serves(ops.Permissions.revoke)
     async def RevokePermission(
         self, request: pb.RevokePermissionRequest, reply: pb.PermissionsReply
     ) -> None:
-        _check_one_place(request)
         _fill_reply(
             reply,
             await self._permissions.revoke(
@@ -43,25 +45,14 @@ class PermissionCalls:
             ),
         )
 
+    @serves(ops.Permissions.list)
     async def ListPermissions(
         self, request: pb.ListPermissionsRequest, reply: pb.PermissionsReply
     ) -> None:
-        _check_one_place(request)
+        one_place(request.tenant, request.namespace)
         _fill_reply(
             reply, await self._permissions.list(tenant=request.tenant, namespace=request.namespace)
         )
-
-
-def _check_one_place(
-    request: pb.GrantPermissionRequest | pb.RevokePermissionRequest | pb.ListPermissionsRequest,
-) -> None:
-    """Raise InvalidArgument unless the request names exactly one of tenant, namespace and topic.
-
-    With several names, a request could be authorized for one resource and then change another
-    resource.
-    """
-    if sum(bool(getattr(request, part, "")) for part in ("tenant", "namespace", "topic")) != 1:
-        raise InvalidArgument("exactly one of tenant, namespace and topic must be given")
 
 
 def _fill_reply(reply: pb.PermissionsReply, found: tuple[Permission, ...]) -> None:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.queues.local import FiguresReport, QueueFigures
-from broker.service.administration.requests import AdministrationApi
 from magnetar.admin.codec import fill, page_of
 from magnetar.admin.exchange_values import QueueList, UnroutableList
 from magnetar.wire import admin_pb2 as pb
@@ -12,14 +14,16 @@ from magnetar.wire import admin_pb2 as pb
 class QueueListCalls:
     def __init__(self, administration: AdministrationApi) -> None:
         self._lists = administration.queue_lists
-        self._here = administration.here.inspection
+        self._here = administration.steps.here.inspection
 
+    @serves(ops.QueueLists.page)
     async def ListQueueSummaries(
         self, request: pb.ListQueueSummariesRequest, reply: pb.QueueSummariesReply
     ) -> None:
         found = await self._lists.page(page_of(request.page), request.tenant, request.namespace)
         fill(reply, QueueList(*found))
 
+    @serves(ops.BETWEEN_BROKERS)
     async def ListQueueFigures(
         self, request: pb.ListQueueFiguresRequest, reply: pb.QueueFiguresReply
     ) -> None:
@@ -27,6 +31,7 @@ class QueueListCalls:
         for name, column in zip(QueueFigures._fields, zip(*rows, strict=True), strict=False):
             getattr(reply, name).extend(column)
 
+    @serves(ops.QueueLists.unroutable)
     async def ListUnroutable(
         self, request: pb.ListUnroutableRequest, reply: pb.UnroutableReply
     ) -> None:

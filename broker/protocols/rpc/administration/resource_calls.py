@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Sized
 
 from broker.access.rules import Resource, namespace_resource
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
 from broker.service.administration.definitions.importer import off_loop
-from broker.service.administration.requests import AdministrationApi
-from broker.service.administration.resources.draft import Draft
-from broker.service.administration.resources.exporting import export_page, export_scope
-from broker.service.administration.resources.planning import make_plan
-from magnetar.admin.resource_document import PAGE_NAMES, Document, Remark, well_formed
+from broker.service.administration.operations import AdministrationApi
+from magnetar.admin.resource_document import Document, Remark, well_formed
 from magnetar.errors import InvalidArgument
 from magnetar.topic import check_name
 from magnetar.wire import admin_pb2 as pb
@@ -21,25 +19,22 @@ class ResourceCalls:
     """Handles ExportResources and PlanResources."""
 
     def __init__(self, administration: AdministrationApi) -> None:
-        self._services = administration.resources
+        self._resources = administration.resources
 
+    @serves(ops.Resources.export)
     async def ExportResources(
         self, request: pb.ExportResourcesRequest, reply: pb.ResourcesReply
     ) -> None:
-        _check_page(request.names)
-        if request.names:
-            section = await export_page(self._services, _scope(request), request.names)
-        else:
-            section = await export_scope(self._services, _scope(request))
+        section = await self._resources.export(_scope(request), request.names)
         reply.document = json.dumps(section)
 
+    @serves(ops.Resources.plan)
     async def PlanResources(
         self, request: pb.PlanResourcesRequest, reply: pb.ResourcesReply
     ) -> None:
         document = await off_loop(lambda: _parsed(request.document))
-        draft = Draft(self._services, _scope(request), document)
-        _check_page(draft.wanted.get("topics") or draft.wanted.get("users", ()))
-        reply.document = json.dumps(await make_plan(draft), default=vars)
+        plan = await self._resources.plan(_scope(request), document)
+        reply.document = json.dumps(plan, default=vars)
 
 
 def _scope(request: pb.ExportResourcesRequest | pb.PlanResourcesRequest) -> Resource:
@@ -48,11 +43,6 @@ def _scope(request: pb.ExportResourcesRequest | pb.PlanResourcesRequest) -> Reso
     if request.tenant:
         check_name(request.tenant, "tenant")
     return Resource(request.tenant)
-
-
-def _check_page(names: Sized) -> None:
-    if len(names) > PAGE_NAMES:
-        raise InvalidArgument(f"the call has {len(names):,} names; send at most {PAGE_NAMES}")
 
 
 def _parsed(text: str) -> Document:

@@ -12,7 +12,6 @@ import grpc
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import DecodeError
 
-from broker.access.operations import check_declared
 from broker.access.rules import Resource
 from broker.api.requests import NotServing
 from broker.protocols.rpc.administration.access_calls import AccessCalls
@@ -33,6 +32,7 @@ from broker.protocols.rpc.administration.permission_calls import PermissionCalls
 from broker.protocols.rpc.administration.queue_list_calls import QueueListCalls
 from broker.protocols.rpc.administration.resource_calls import ResourceCalls
 from broker.protocols.rpc.administration.schema_calls import SchemaCalls
+from broker.protocols.rpc.administration.serves import OPERATIONS
 from broker.protocols.rpc.administration.tenant_calls import TenantCalls
 from broker.protocols.rpc.administration.topic_calls import TopicCalls
 from broker.protocols.rpc.administration.transaction_calls import TransactionCalls
@@ -46,7 +46,7 @@ from broker.service.administration.queues.exchanges import routing_resource
 from broker.service.administration.requests import Administration, AuditEntry
 from broker.service.broker import Broker
 from magnetar.admin.exchange_values import MAX_DEFINITIONS_BYTES
-from magnetar.admin.methods import METHODS, Audit, Lists
+from magnetar.admin.methods import METHODS, Lists
 from magnetar.admin.transport import SERVICE
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2, broker_pb2
@@ -119,8 +119,7 @@ class AdminService:
 
     def _handler(self, method: MethodDescriptor) -> Any:
         name = method.name
-        operation = METHODS[name].operation
-        check_declared(operation)
+        operation = OPERATIONS[name]
         request_type = getattr(admin_pb2, method.input_type.name)
         reply_type = getattr(admin_pb2, method.output_type.name)
         (group,) = (one for one in CALL_GROUPS if hasattr(one, name))
@@ -176,10 +175,9 @@ class _Call:
 
         Return None if the method is not audited.
         """
-        method = METHODS[self._method]
-        if method.lists is Lists.SHORT:
+        if METHODS[self._method].lists is Lists.SHORT:
             _check_lengths(self.request)
-        if method.audit is Audit.NO:
+        if not OPERATIONS[self._method].is_audited:
             return None
         if getattr(self.request, "dry_run", False):
             return None

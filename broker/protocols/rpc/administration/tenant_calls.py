@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.topics.listing import split_namespace
 from magnetar.admin.codec import fill, page_of, policy_message, policy_of
 from magnetar.admin.values import PolicyValue
@@ -18,12 +20,14 @@ class TenantCalls:
         self._tenants = administration.tenants
         self._labels = administration.labels
         self._limits = administration.tenant_limits
+        self._namespace_creation = administration.namespace_creation
         self._namespace_deletion = administration.namespace_deletion
         self._policies = administration.policies
         self._cluster = administration.cluster
         self._events = administration.events
         self._members = administration.members
 
+    @serves(ops.Tenants.create_tenant)
     async def CreateTenant(self, request: pb.CreateTenantRequest, reply: pb.TenantReply) -> None:
         fill(
             reply.tenant,
@@ -35,53 +39,64 @@ class TenantCalls:
             ),
         )
 
+    @serves(ops.Tenants.list_tenants)
     async def ListTenants(self, _: pb.ListTenantsRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._tenants.list_tenants())
 
+    @serves(ops.Tenants.get_tenant)
     async def GetTenant(self, request: pb.GetTenantRequest, reply: pb.TenantReply) -> None:
         fill(reply.tenant, await self._tenants.get_tenant(request.tenant))
 
+    @serves(ops.Tenants.delete_tenant)
     async def DeleteTenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
         await self._tenants.delete_tenant(request.tenant)
 
+    @serves(ops.AdministeredLimits.get)
     async def GetTenantLimits(
         self, request: pb.GetTenantRequest, reply: pb.TenantLimitsReply
     ) -> None:
         fill(reply.limits, await self._limits.get(request.tenant))
 
+    @serves(ops.AdministeredLimits.set)
     async def SetTenantLimits(
         self, request: pb.SetTenantLimitsRequest, reply: pb.TenantLimitsReply
     ) -> None:
         fill(reply.limits, await self._limits.set(request.tenant, dict(request.changes)))
 
+    @serves(ops.AdministeredLimits.usage)
     async def GetTenantUsage(
         self, request: pb.GetTenantRequest, reply: pb.TenantUsageReply
     ) -> None:
         fill(reply.usage, await self._limits.usage(request.tenant))
 
+    @serves(ops.NamespaceCreation.create)
     async def CreateNamespace(
         self, request: pb.CreateNamespaceRequest, reply: pb.NamespaceReply
     ) -> None:
-        tenant, name = split_namespace(request.namespace)
         policies = {key: policy_of(value) for key, value in request.policies.items()}
-        fill(reply.namespace, await self._tenants.create_namespace(tenant, name, policies))
+        fill(reply.namespace, await self._namespace_creation.create(request.namespace, policies))
 
+    @serves(ops.Tenants.list_namespaces)
     async def ListNamespaces(self, request: pb.ListNamespacesRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._tenants.list_namespaces(request.tenant))
 
+    @serves(ops.Tenants.get_namespace)
     async def GetNamespace(self, request: pb.GetNamespaceRequest, reply: pb.NamespaceReply) -> None:
         found = await self._tenants.get_namespace(*split_namespace(request.namespace))
         fill(reply.namespace, found)
 
+    @serves(ops.NamespaceLabels.set_properties)
     async def SetNamespaceProperties(
         self, request: pb.SetNamespacePropertiesRequest, _: pb.DoneReply
     ) -> None:
         changes = {**dict.fromkeys(request.removed), **request.properties}
         await self._labels.set_properties(request.namespace, changes)
 
+    @serves(ops.NamespaceDeletion.delete)
     async def DeleteNamespace(self, request: pb.DeleteNamespaceRequest, _: pb.DoneReply) -> None:
         await self._namespace_deletion.delete(*split_namespace(request.namespace))
 
+    @serves(ops.Tenants.change_namespace_policies)
     async def SetPolicies(self, request: pb.SetPoliciesRequest, reply: pb.PoliciesReply) -> None:
         changes = {
             change.name: policy_of(change.value) if change.HasField("value") else None
@@ -96,6 +111,7 @@ class TenantCalls:
             await self._tenants.change_cluster_policies(changes)
         await self._get(namespace, topic, reply)
 
+    @serves(ops.Policies.of_namespace)
     async def GetPolicies(self, request: pb.GetPoliciesRequest, reply: pb.PoliciesReply) -> None:
         await self._get(*_level(request), reply)
 
@@ -112,6 +128,7 @@ class TenantCalls:
         for name, value in found.items():
             reply.policies[name].CopyFrom(policy_message(value))
 
+    @serves(ops.Policies.effective)
     async def EffectivePolicies(
         self, request: pb.GetPoliciesRequest, reply: pb.EffectivePoliciesReply
     ) -> None:
@@ -119,15 +136,18 @@ class TenantCalls:
         for one in await self._policies.effective(namespace=namespace, topic=topic):
             fill(reply.policies.add(), one)
 
+    @serves(ops.Members.brokers)
     async def ListBrokers(self, _: pb.ListBrokersRequest, reply: pb.ListBrokersReply) -> None:
         for one in await self._members.brokers():
             fill(reply.brokers.add(), one)
 
+    @serves(ops.Members.bookies)
     async def ListBookies(self, request: pb.ListBookiesRequest, reply: pb.ListBookiesReply) -> None:
         list_bookies = self._cluster.bookie_usage if request.with_usage else self._members.bookies
         for bookie in await list_bookies():
             fill(reply.bookies.add(), bookie)
 
+    @serves(ops.EventListing.list)
     async def ListEvents(self, request: pb.ListEventsRequest, reply: pb.EventsReply) -> None:
         fill(reply, await self._events.list(page_of(request.page)))
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.routing import OwnerAdministration
 from magnetar.admin.codec import fill, id_message, id_of, page_of, scheduled_id_of, where_of
 from magnetar.admin.placement_values import MAX_LEDGERS
@@ -28,44 +30,48 @@ class TopicCalls:
     """Routes calls to the topic's owner. Calls that another broker forwarded run locally."""
 
     def __init__(self, administration: AdministrationApi) -> None:
-        self._topics = administration.topics
-        self._here: OwnerAdministration = administration.here
+        self._api = administration
+        self._here: OwnerAdministration = administration.steps.here
         self._placement = administration.placement
         self._backlogs = administration.backlogs
-        self._clock = administration.clock
-        self._subscribing = administration.subscribing
+        self._clock = administration.steps.clock
         self._patterns = administration.patterns
         self._connections = administration.connections
 
     def _for(self, request: Forwardable) -> OwnerAdministration:
-        return self._here if request.forwarded else self._topics
+        return self._here if request.forwarded else self._api
 
     # --- topics
 
+    @serves(ops.Topics.create)
     async def CreateTopic(self, request: pb.CreateTopicRequest, reply: pb.TopicInfoReply) -> None:
         fill(
             reply.topic,
-            await self._topics.topics.create(
+            await self._api.topics.create(
                 request.topic, request.partitions, dict(request.properties)
             ),
         )
 
+    @serves(ops.Topics.grow)
     async def GrowTopic(self, request: pb.GrowTopicRequest, reply: pb.TopicInfoReply) -> None:
-        fill(reply.topic, await self._topics.topics.grow(request.topic, request.partitions))
+        fill(reply.topic, await self._api.topics.grow(request.topic, request.partitions))
 
+    @serves(ops.Topics.resize)
     async def ResizeTopic(self, request: pb.ResizeTopicRequest, reply: pb.TopicInfoReply) -> None:
-        fill(reply.topic, await self._topics.topics.resize(request.topic, request.partitions))
+        fill(reply.topic, await self._api.topics.resize(request.topic, request.partitions))
 
+    @serves(ops.Operation("topics.share_layout", is_audited=True))
     async def ShareLayout(self, request: pb.ShareLayoutRequest, reply: pb.DoneReply) -> None:
         layout = Layout(
             request.partitions,
             decided_ms=request.decided_ms,
             versions=tuple(sorted(request.versions.items())),
         )
-        await self._topics.topics.resizing.follow_peer(
+        await self._api.steps.resizing.follow_peer(
             request.topic, layout, request.readable_partitions
         )
 
+    @serves(ops.Topics.list)
     async def ListTopics(self, request: pb.ListTopicsRequest, reply: pb.ListTopicsReply) -> None:
         fill(
             reply,
@@ -78,22 +84,27 @@ class TopicCalls:
             ),
         )
 
+    @serves(ops.Topics.get)
     async def GetTopic(self, request: pb.TopicRequest, reply: pb.TopicInfoReply) -> None:
-        fill(reply.topic, await self._topics.topics.get(request.topic))
+        fill(reply.topic, await self._api.topics.get(request.topic))
 
+    @serves(ops.Topics.stats)
     async def TopicStats(self, request: pb.TopicRequest, reply: pb.TopicStatsReply) -> None:
         stats = await self._for(request).topics.stats(request.topic)
         if not request.forwarded:
             stats = await self._connections.with_publishers(stats)
         fill(reply.stats, stats)
 
+    @serves(ops.Topics.terminate)
     async def TerminateTopic(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
         for message_id in await self._for(request).topics.terminate(request.topic):
             reply.message_ids.append(id_message(message_id))
 
+    @serves(ops.Topics.truncate)
     async def TruncateTopic(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).topics.truncate(request.topic)
 
+    @serves(ops.Topics.forget_producers)
     async def ForgetProducers(
         self, request: pb.ForgetProducersRequest, reply: pb.CountReply
     ) -> None:
@@ -101,9 +112,11 @@ class TopicCalls:
             request.topic, request.idle_ms, prefix=request.prefix
         )
 
+    @serves(ops.Topics.compact)
     async def CompactTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.compact(request.topic)
 
+    @serves(ops.Topics.offload)
     async def OffloadTopic(self, request: pb.OffloadTopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.offload(
             request.topic,
@@ -111,26 +124,31 @@ class TopicCalls:
             keep_bytes=min(request.keep_bytes, MAX_INT64),
         )
 
+    @serves(ops.Topics.unload)
     async def UnloadTopic(self, request: pb.TopicRequest, _: pb.DoneReply) -> None:
         await self._for(request).topics.unload(request.topic)
 
+    @serves(ops.Topics.set_properties)
     async def SetTopicProperties(
         self, request: pb.SetTopicPropertiesRequest, _: pb.DoneReply
     ) -> None:
         changes = {**dict.fromkeys(request.removed), **request.properties}
         await self._for(request).topics.set_properties(request.topic, changes)
 
+    @serves(ops.Topics.delete)
     async def DeleteTopic(self, request: pb.DeleteTopicRequest, _: pb.DoneReply) -> None:
         if request.forwarded:
             await self._here.topics.delete(request.topic, request.force)
         else:
-            await self._topics.topics.delete(
+            await self._api.topics.delete(
                 request.topic, request.force, allow_internal=request.allow_internal
             )
 
+    @serves(ops.Topics.why_space)
     async def WhySpace(self, request: pb.TopicRequest, reply: pb.WhySpaceReply) -> None:
         fill(reply.report, await self._for(request).topics.why_space(request.topic))
 
+    @serves(ops.Placement.of_topic)
     async def GetTopicPlacement(
         self, request: pb.TopicPlacementRequest, reply: pb.TopicPlacementReply
     ) -> None:
@@ -141,6 +159,7 @@ class TopicCalls:
 
     # --- subscriptions
 
+    @serves(ops.BacklogListing.list)
     async def ListBacklogs(self, request: pb.ListBacklogsRequest, reply: pb.BacklogsReply) -> None:
         found = await self._backlogs.list(
             request.tenant,
@@ -151,15 +170,18 @@ class TopicCalls:
         )
         fill(reply, found)
 
+    @serves(ops.Subscriptions.create)
     async def CreateSubscription(
         self, request: pb.CreateSubscriptionRequest, _: pb.DoneReply
     ) -> None:
         start = where_of(request.start) if request.HasField("start") else InitialPosition.Earliest
         await self._for(request).subscriptions.create(request.topic, request.subscription, start)
 
+    @serves(ops.Subscriptions.list)
     async def ListSubscriptions(self, request: pb.TopicRequest, reply: pb.NamesReply) -> None:
         reply.names.extend(await self._for(request).subscriptions.list(request.topic))
 
+    @serves(ops.Subscriptions.stats)
     async def SubscriptionStats(
         self, request: pb.SubscriptionRequest, reply: pb.SubscriptionStatsReply
     ) -> None:
@@ -169,6 +191,7 @@ class TopicCalls:
             await subscriptions.stats(request.topic, request.subscription, member=request.member),
         )
 
+    @serves(ops.Subscriptions.delete)
     async def DeleteSubscription(
         self, request: pb.DeleteSubscriptionRequest, _: pb.DoneReply
     ) -> None:
@@ -176,6 +199,7 @@ class TopicCalls:
             request.topic, request.subscription, request.force, member=request.member
         )
 
+    @serves(ops.Patterns.subscribe)
     async def SubscribePattern(
         self, request: pb.SubscriberRequest, reply: pb.SubscribePatternReply
     ) -> None:
@@ -185,14 +209,16 @@ class TopicCalls:
             request.namespace, request.pattern, request.subscription, request.member
         )
 
+    @serves(ops.Subscriptions.leave)
     async def Unsubscribe(self, request: pb.SubscriberRequest, _: pb.DoneReply) -> None:
         if request.topic:
-            await self._subscribing.leave(request.topic, request.subscription, request.member)
+            await self._api.subscriptions.leave(request.topic, request.subscription, request.member)
         else:
             await self._patterns.unsubscribe(
                 request.namespace, request.pattern, request.subscription, request.member
             )
 
+    @serves(ops.Subscriptions.seek)
     async def SeekSubscription(self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply) -> None:
         if not request.HasField("where"):
             raise InvalidArgument("a seek needs a position or a time")
@@ -200,6 +226,7 @@ class TopicCalls:
             request.topic, request.subscription, where_of(request.where), member=request.member
         )
 
+    @serves(ops.Subscriptions.seek_after)
     async def SeekSubscriptionAfter(
         self, request: pb.SeekSubscriptionRequest, _: pb.DoneReply
     ) -> None:
@@ -210,17 +237,20 @@ class TopicCalls:
             request.topic, request.subscription, where
         )
 
+    @serves(ops.Subscriptions.skip)
     async def SkipMessages(self, request: pb.SkipMessagesRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.skip(
             request.topic, request.subscription, request.messages, member=request.member
         )
 
+    @serves(ops.Subscriptions.properties)
     async def GetSubscriptionProperties(
         self, request: pb.SubscriptionRequest, reply: pb.PropertiesReply
     ) -> None:
         subscriptions = self._for(request).subscriptions
         reply.properties.update(await subscriptions.properties(request.topic, request.subscription))
 
+    @serves(ops.Subscriptions.replace_properties)
     async def ReplaceSubscriptionProperties(
         self, request: pb.SubscriptionPropertiesRequest, _: pb.DoneReply
     ) -> None:
@@ -228,21 +258,25 @@ class TopicCalls:
             request.topic, request.subscription, dict(request.properties)
         )
 
+    @serves(ops.Subscriptions.replicate)
     async def ReplicateSubscription(
         self, request: pb.SubscriptionRequest, _reply: pb.DoneReply
     ) -> None:
         await self._for(request).subscriptions.replicate(request.topic, request.subscription)
 
+    @serves(ops.Subscriptions.clear_backlog)
     async def ClearBacklog(self, request: pb.SubscriptionRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.clear_backlog(
             request.topic, request.subscription, member=request.member
         )
 
+    @serves(ops.Subscriptions.expire)
     async def ExpireMessages(self, request: pb.ExpireMessagesRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).subscriptions.expire(
             request.topic, request.subscription, request.older_than_ms, member=request.member
         )
 
+    @serves(ops.Subscriptions.preview_discard)
     async def PreviewDiscard(
         self, request: pb.PreviewDiscardRequest, reply: pb.PreviewDiscardReply
     ) -> None:
@@ -256,6 +290,7 @@ class TopicCalls:
         )
         fill(reply, found)
 
+    @serves(ops.Subscriptions.analyze_backlog)
     async def AnalyzeBacklog(
         self, request: pb.AnalyzeBacklogRequest, reply: pb.AnalyzeBacklogReply
     ) -> None:
@@ -267,6 +302,7 @@ class TopicCalls:
         )
         fill(reply, found)
 
+    @serves(ops.Subscriptions.peek)
     async def PeekMessages(
         self, request: pb.PeekMessagesRequest, reply: pb.PeekMessagesReply
     ) -> None:
@@ -283,16 +319,19 @@ class TopicCalls:
 
     # --- messages
 
+    @serves(ops.Messages.get)
     async def GetMessage(self, request: pb.GetMessageRequest, reply: pb.GetMessageReply) -> None:
         fill(
             reply.message,
             await self._for(request).messages.get(request.topic, id_of(request.message_id)),
         )
 
+    @serves(ops.Messages.id_at)
     async def MessageIdAt(self, request: pb.MessageIdAtRequest, reply: pb.MessageIdsReply) -> None:
         found = await self._for(request).messages.id_at(request.topic, request.offset)
         reply.message_ids.append(id_message(found))
 
+    @serves(ops.Messages.first_ids)
     async def FirstMessageIds(
         self, request: pb.FirstMessageIdsRequest, reply: pb.MessageIdsReply
     ) -> None:
@@ -300,12 +339,14 @@ class TopicCalls:
         for message_id in await messages.first_ids(request.topic, request.from_ms):
             reply.message_ids.append(id_message(message_id))
 
+    @serves(ops.Messages.last_ids)
     async def LastMessageIds(self, request: pb.TopicRequest, reply: pb.MessageIdsReply) -> None:
         for message_id in await self._for(request).messages.last_ids(request.topic):
             reply.message_ids.append(id_message(message_id))
 
     # --- the schedule
 
+    @serves(ops.Schedule.list)
     async def ListScheduled(
         self, request: pb.ListScheduledRequest, reply: pb.ListScheduledReply
     ) -> None:
@@ -320,9 +361,11 @@ class TopicCalls:
             ),
         )
 
+    @serves(ops.Schedule.count)
     async def CountScheduled(self, request: pb.TopicRequest, reply: pb.CountReply) -> None:
         reply.count = await self._for(request).schedule.count(request.topic)
 
+    @serves(ops.Schedule.cancel)
     async def CancelScheduled(
         self, request: pb.CancelScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
@@ -332,6 +375,7 @@ class TopicCalls:
             )
         )
 
+    @serves(ops.Schedule.move)
     async def MoveScheduled(
         self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:

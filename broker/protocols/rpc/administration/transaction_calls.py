@@ -7,7 +7,9 @@ from collections.abc import Iterable, Sequence
 from broker.api.transactions import ProducerEpoch, Status, TransactionInfo
 from broker.features.transactions.api import Action, Step, StepResult, Use
 from broker.protocols.rpc.administration.peers import Peers
-from broker.service.administration.requests import AdministrationApi
+from broker.protocols.rpc.administration.serves import serves
+from broker.service.administration import operations as ops
+from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.transactions.local import TransactionFilter
 from magnetar.admin.codec import fill, page_of
 from magnetar.admin.transport import invoke
@@ -19,9 +21,10 @@ from metadata.brokers import BrokerRegistration
 
 class TransactionCalls:
     def __init__(self, administration: AdministrationApi) -> None:
-        self._router = administration.transaction_router
+        self._router = administration.steps.transaction_router
         self._transactions = administration.transactions
 
+    @serves(ops.Transactions.list)
     async def ListTransactions(
         self, request: pb.ListTransactionsRequest, reply: pb.TransactionsReply
     ) -> None:
@@ -29,9 +32,11 @@ class TransactionCalls:
         page = page_of(request.page)
         fill(reply, await self._transactions.list(wanted, page, only_here=request.forwarded))
 
+    @serves(ops.Transactions.abort)
     async def AbortTransaction(self, request: pb.AbortTransactionRequest, _: pb.DoneReply) -> None:
         await self._transactions.abort(request.namespace, request.transaction)
 
+    @serves(ops.BETWEEN_BROKERS)
     async def StepTransaction(
         self, request: pb.StepTransactionRequest, reply: pb.StepTransactionReply
     ) -> None:

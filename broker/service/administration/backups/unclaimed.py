@@ -14,6 +14,7 @@ from functools import partial
 
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.service.administration.backups.original_ledgers import copy_ledgers
+from broker.service.administration.operation import changes, reads
 from broker.topic.compaction.adoption import first_of_block, run_in
 from broker.topic.retention.offloader import NO_STORE
 from ledger.driver import LedgerStore, ReadHandle
@@ -61,7 +62,7 @@ _Ledgers = Mapping[LedgerId, Sequence[Upload]]
 _log = logging.getLogger(__name__)
 
 
-class UnclaimedAdministration:
+class Ledgers:
     """The operations on unclaimed ledgers, which exist on bookies but not in the restored metadata.
 
     Any broker can run these operations.
@@ -88,6 +89,7 @@ class UnclaimedAdministration:
         self._catalog = catalog
         self._resolver = resolver
 
+    @reads("ledgers.list")
     async def list(self) -> Sequence[UnclaimedLedger]:
         """Describe each unclaimed ledger.
 
@@ -137,6 +139,7 @@ class UnclaimedAdministration:
     async def _object(self, uploads: Sequence[Upload], verify: bool = False) -> FoundObject | None:
         return await best_of(self._objects, uploads, verify=verify) if self._objects else None
 
+    @changes("ledgers.take_over")
     async def take_over(self, generations: Sequence[str] = ()) -> int:
         """Let this cluster delete the objects of other generations, and return their number (O6).
 
@@ -167,6 +170,7 @@ class UnclaimedAdministration:
             await self._original.take_over(of_original, found.generations.own)
         return count + sum(original.objects[generation] for generation in of_original)
 
+    @changes("ledgers.drop")
     async def drop(self, ledger_ids: Sequence[int]) -> int:
         """Delete the given unclaimed ledgers, and return how many were deleted.
 
@@ -181,6 +185,7 @@ class UnclaimedAdministration:
             await self._ledgers.undo_adoption(ledger_id)
         return len(wanted) + len(of_original)
 
+    @changes("ledgers.adopt")
     async def adopt(
         self, topic: str, wanted: Sequence[int], *, skip_transactional: bool = False
     ) -> int:

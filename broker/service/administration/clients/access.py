@@ -12,6 +12,7 @@ from broker.access.refusals import MAX_KEPT
 from broker.service.administration.clients.explanation import explain
 from broker.service.administration.clients.refusals import described
 from broker.service.administration.clients.roles import Roles
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.other_brokers import ANSWER_TIMEOUT_S, ask_others
 from broker.service.broker import Broker
 from magnetar.admin.access_values import AccessExplanation, AccessQuestion
@@ -32,7 +33,7 @@ Without this margin, a broker with a slow clock would accept the token again.
 """
 
 
-class AccessAdministration:
+class Access:
     """Serves the admin calls on tokens, refused requests and roles."""
 
     def __init__(self, broker: Broker, store: MetadataStore, peer: Callable[[str], Admin]) -> None:
@@ -42,16 +43,20 @@ class AccessAdministration:
         self._peer = peer
         self.roles = Roles(broker.access, store)
 
+    @changes("access.revoke")
     async def revoke_token(self, token_id: str, expires_ms: int = 0) -> None:
         await self._change(token_id, expires_ms)
 
+    @changes("access.revoke")
     async def restore_token(self, token_id: str) -> None:
         await self._change(token_id, None)
 
+    @reads("access.list")
     async def revoked_tokens(self) -> tuple[RevokedToken, ...]:
         record, _ = await self._revoked.get()
         return tuple(RevokedToken(*one) for one in record.tokens.items())
 
+    @reads("access.refusals")
     async def refusals(self, tenant: str = "", *, only_here: bool = False) -> tuple[Refusal, ...]:
         """Return the requests that were recently refused on any broker, newest first.
 
@@ -62,6 +67,7 @@ class AccessAdministration:
             raise ConnectionFailed(f"cannot list the refusals of broker {name}: {reason}")
         return found
 
+    @reads("access.refusals")
     async def known_refusals(
         self, tenant: str, timeout_s: float, *, only_here: bool = False
     ) -> tuple[tuple[Refusal, ...], dict[str, str]]:
@@ -82,6 +88,7 @@ class AccessAdministration:
         found = (one for one in chain(here, *elsewhere) if tenant in ("", one.tenant))
         return tuple(sorted(found, key=lambda one: -one.last_time_ms)[:MAX_KEPT]), unanswered
 
+    @reads("permissions.list")
     async def explain(
         self,
         tenant: str,

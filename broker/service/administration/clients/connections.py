@@ -13,6 +13,7 @@ from broker.access.rules import Resource
 from broker.api.connection import Connection, TenantUse
 from broker.api.requests import ClosedByAdministrator, Principal
 from broker.service.administration.clients.privacy import may_see_clients
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.other_brokers import (
     ANSWER_TIMEOUT_S,
     BRIEF_TIMEOUT_S,
@@ -157,7 +158,7 @@ COLUMNS: Final = Columns[Any](
 )
 
 
-class ConnectionAdministration:
+class ClientConnections:
     """Serves the admin calls on connections. With `only_here`, a call asks no other broker."""
 
     def __init__(self, broker: Broker, peer: Callable[[str], Admin]) -> None:
@@ -166,6 +167,7 @@ class ConnectionAdministration:
         self._register = broker.connections
         self._peer = peer
 
+    @reads("connections.list")
     async def list(
         self,
         wanted: ConnectionFilter,
@@ -223,6 +225,7 @@ class ConnectionAdministration:
                 await yield_to_loop()
         return Rows(tuple(rows), PageInfo(total, len(found)))
 
+    @reads("connections.list")
     async def most_at_one_broker(self, tenant: str) -> int | None:
         """Return what `max_connections` of a tenant limits, or None if a broker does not say."""
         pages, unanswered = await ask_others(
@@ -234,6 +237,7 @@ class ConnectionAdministration:
         counts = [self._register.count_of(tenant), *(one.page.total for one in pages)]
         return None if unanswered else max(counts)
 
+    @reads("topics.stats")
     async def with_publishers(self, stats: TopicStats) -> TopicStats:
         """Add the connections that share the broker's producers, if the caller may list them."""
         tenant = Resource.named(topic=stats.topic).tenant
@@ -245,6 +249,7 @@ class ConnectionAdministration:
         found = await self.list(wanted, PageRequest(), timeout_s=BRIEF_TIMEOUT_S)
         return replace(stats, publishers=found)
 
+    @reads("connections.list")
     async def get(
         self, tenant: str, connection_id: str, *, only_here: bool = False
     ) -> ConnectionInfo:
@@ -254,6 +259,7 @@ class ConnectionAdministration:
         row = _Row(self._own(tenant, connection_id), ConnectionFilter(tenant))
         return row.info(self._broker_id)
 
+    @changes("connections.close")
     async def close(self, tenant: str, connection_id: str, *, only_here: bool = False) -> None:
         """Close one connection. Raises ResourceNotFound, also if it does not use the tenant."""
         if not only_here and (other := self._broker_of(connection_id)) is not None:
@@ -278,6 +284,7 @@ class ConnectionAdministration:
             )
         return found
 
+    @changes("connections.close")
     async def close_user(
         self, tenant: str, user: str, *, only_here: bool = False
     ) -> ClosedConnections:

@@ -14,6 +14,7 @@ from typing import Final, TypeVar
 from broker.access.control import AccessControl
 from broker.access.stored_identity import roles_of
 from broker.api.requests import Principal
+from broker.service.administration.operation import reads
 from broker.service.administration.paging import Columns
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.role_values import HeldPermission, RoleAccess, RoleList, RoleSummary
@@ -48,6 +49,7 @@ class Roles:
         self._namespaces = NamespaceRepository(store)
         self._users = UserRepository(store)
 
+    @reads("permissions.list")
     async def list(self, tenant: str, page: PageRequest) -> RoleList:
         COLUMNS.check(page)
         held = await self.permissions(tenant)
@@ -79,6 +81,7 @@ class Roles:
 
         return RoleList(tuple(await _each(completed, found)), info)
 
+    @reads("permissions.list")
     async def get(self, tenant: str, user: str) -> RoleAccess:
         """Return a role's permissions. A tenant is not told the groups of the cluster's users."""
         principal, record = await self.principal_of(tenant, user)
@@ -94,6 +97,7 @@ class Roles:
         groups = () if record is None else record.groups
         return RoleSummary(principal.role, record is not None, is_superuser, groups, permissions)
 
+    @reads("permissions.list")
     async def principal_of(self, tenant: str, user: str) -> tuple[Principal, UserRecord | None]:
         """Return who a role or a login name is, and its record if it is a stored user.
 
@@ -123,6 +127,7 @@ class Roles:
             return (await self._users.get(tenant, user_name(name)))[0]
         return None
 
+    @reads("permissions.list")
     async def permissions(self, tenant: str, namespace: str = "") -> Sequence[HeldPermission]:
         """Return the permissions in a tenant or in all. `namespace` leaves out the others'."""
         if not tenant:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from broker.service.administration.operation import reads
 from broker.service.administration.paging import Columns
 from magnetar.admin.event_values import ClusterEvent, EventList
 from magnetar.admin.pages import PageRequest
@@ -33,6 +34,7 @@ class EventListing:
         self._store = store
         self._recorder = recorder
 
+    @reads("cluster.state")
     async def list(self, page: PageRequest) -> EventList:
         try:
             stored = decode_history((await self._store.get(paths.EVENTS)).value).events

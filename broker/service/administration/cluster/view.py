@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from broker.access.context import acting_as
 from broker.api.requests import SYSTEM
+from broker.service.administration.operation import reads
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.service.administration.routing import Owner, Routing, Silent
 from broker.service.broker import Broker
@@ -78,6 +79,7 @@ class ClusterView:
         self._histories: dict[str, dict[int, BrokerSample]] = {}
         """The samples fetched so far, by broker and time. They outlive the broker's process."""
 
+    @reads("cluster.diagnose")
     async def usage(self, prefix: str = "") -> ClusterUsage:
         """List the topics below `prefix` that the caller may see, without loading any."""
         reports, silent = await self._routing.at_every_broker(
@@ -91,6 +93,7 @@ class ClusterView:
             topics = [one._replace(consumers=one.consumers + members[one.name]) for one in topics]
         return ClusterUsage(topics, silent.brokers, all(one.complete for one in reports))
 
+    @reads("cluster.state")
     async def history(self) -> ClusterHistory:
         """Return the last hour of the whole cluster."""
 
@@ -113,6 +116,7 @@ class ClusterView:
             silent,
         )
 
+    @reads("topics.stats")
     async def topic_history(
         self, topics: Collection[str], key: SeriesKey, span_ms: int
     ) -> TopicHistory:
@@ -153,6 +157,7 @@ class ClusterView:
     def is_metadata_connected(self) -> bool:
         return self._store.state is SessionState.CONNECTED
 
+    @reads("cluster.get")
     async def servers(self, census_wait_s: float) -> Servers:
         """Read the state of the servers. Raises MetadataError."""
         running = {one.bookie_id: one for one in await self._bookies.list()}
@@ -191,6 +196,7 @@ class ClusterView:
             marks=await marks_of(self._store, bookies),
         )
 
+    @reads("cluster.get")
     async def bookie_usage(self) -> list[BookieInfo]:
         """Return all bookies with their ledgers and space, sorted by id."""
         servers = await self.servers(BOOKIE_CENSUS_WAIT_S)
@@ -210,6 +216,7 @@ class ClusterView:
             bookies.append(bookie)
         return bookies
 
+    @reads("topics.stats")
     async def ledger(self, ledger_id: int) -> LedgerMetadata | None:
         """Return a ledger's record. The caller must know that the principal may see its topic."""
         try:

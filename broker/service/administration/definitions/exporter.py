@@ -20,6 +20,7 @@ from broker.service.administration.definitions.values import (
     shown_tags,
     virtual_host_of,
 )
+from broker.service.administration.operation import reads
 from magnetar import __version__
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
@@ -51,6 +52,7 @@ class DefinitionsExporter:
         self._services = services
         self._access = services.broker.access
 
+    @reads("definitions.export", is_audited=True)
     async def of_namespaces(self, names: Sequence[str] = ()) -> Json:
         """Return the definitions of these namespaces, or of all that the caller administers."""
         document = _document(
@@ -93,6 +95,7 @@ class DefinitionsExporter:
             await self._access.check(caller, "permissions.list", Resource(caller.tenant))
         return found
 
+    @reads("exchanges.list")
     async def of_one(self, namespace: str) -> Json:
         """Return the content of one namespace, without its name, users and permissions."""
         exchanges, document = self._services.exchanges, _document()

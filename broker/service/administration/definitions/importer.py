@@ -25,6 +25,7 @@ from broker.service.administration.definitions.reader import read_definitions
 from broker.service.administration.definitions.services import Services
 from broker.service.administration.definitions.values import Definitions
 from broker.service.administration.limits import REQUEST_BYTES
+from broker.service.administration.operation import changes, reads
 from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceNotFound
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from metadata.levels import PATTERN_PERMISSIONS
@@ -59,6 +60,7 @@ class DefinitionsImporter:
         self._clock = services.broker.clock
         self._large_documents = 0
 
+    @reads("definitions.import")
     async def authorize(self) -> None:
         """Refuse a caller that could import nothing, whatever its document has."""
         principal = require_principal()
@@ -96,6 +98,7 @@ class DefinitionsImporter:
         finally:
             self._large_documents -= is_large
 
+    @changes("definitions.import")
     async def run(
         self,
         document: bytes | str,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from broker.service.administration.queues.exchanges import ExchangeAdministration
+from broker.service.administration.queues.exchanges import Exchanges
 from broker.service.broker import Broker
 from magnetar.admin.topic_values import TopicStats
 from metadata.store import MetadataStore
@@ -28,6 +28,6 @@ class Services:
     patterns: PatternAdministration
     labels: LabelAdministration
     users: UserAdministration
-    exchanges: ExchangeAdministration
+    exchanges: Exchanges
     acls: AclAdministration
     topic_stats: Callable[[str], Awaitable[TopicStats]]

@@ -14,6 +14,7 @@ from broker.service.administration.devices.local import (
     listed_filter,
 )
 from broker.service.administration.interface import DeviceOperations
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.paging import Rows
 from broker.service.administration.routing import Routing
 from broker.service.broker import Broker
@@ -25,13 +26,14 @@ from magnetar.topic import TopicName
 Result = TypeVar("Result")
 
 
-class DeviceAdministration:
+class Devices:
     """Implements `DeviceOperations` for the whole cluster."""
 
     def __init__(self, broker: Broker, routing: Routing) -> None:
         self._broker = broker
         self._routing = routing
 
+    @reads("devices.list")
     async def list(
         self,
         *,
@@ -51,15 +53,19 @@ class DeviceAdministration:
         topics = {one.topic: one for part in parts for one in part.topics}
         return DeviceList(rows, info, largest_topics(topics.values()))
 
+    @reads("devices.get")
     async def get(self, client_id: str, *, topic: str, page: PageRequest) -> Device:
         return await self._at_owner(topic, lambda x, name: x.get(client_id, topic=name, page=page))
 
+    @changes("devices.close")
     async def disconnect(self, client_id: str, *, topic: str) -> None:
         await self._at_owner(topic, lambda x, name: x.disconnect(client_id, topic=name))
 
+    @changes("devices.close")
     async def end_session(self, client_id: str, *, topic: str) -> int:
         return await self._at_owner(topic, lambda x, name: x.end_session(client_id, topic=name))
 
+    @reads("retained.read")
     async def list_retained(
         self, prefix: str, *, mqtt_filter: str, topic: str, limit: int, after: str
     ) -> RetainedPage:
@@ -71,10 +77,12 @@ class DeviceAdministration:
             ),
         )
 
+    @reads("retained.read")
     async def get_retained(self, mqtt_topic: str, *, topic: str) -> RetainedMessage:
         await self._permit(CONSUME, topic, mqtt_topic)
         return await self._at_owner(topic, lambda x, name: x.get_retained(mqtt_topic, topic=name))
 
+    @changes("retained.delete")
     async def delete_retained(self, mqtt_topic: str, *, topic: str) -> None:
         await self._permit(PRODUCE, topic, mqtt_topic)
         await self._at_owner(topic, lambda x, name: x.delete_retained(mqtt_topic, topic=name))

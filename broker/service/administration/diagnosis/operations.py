@@ -16,12 +16,13 @@ from broker.service.administration.diagnosis import suspended_expiry
 from broker.service.administration.diagnosis.inactive_permissions import InactivePermissions
 from broker.service.administration.diagnosis.outdated_configs import OutdatedConfigs
 from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.operation import reads
 from broker.service.administration.partitions.automatic_resizing import AutomaticResizing
 from broker.service.administration.queues.lists import QueueLists, sum_of_unroutable
 from broker.service.administration.routing import Routing, Silent
 from broker.service.administration.tenants.limits import AdministeredLimits
 from broker.service.administration.topics.merging import sum_of_topics
-from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from broker.service.doctor import (
     backup_rules,
@@ -63,7 +64,7 @@ class Diagnosis:
         *,
         broker: Broker,
         routing: Routing,
-        topics: RoutedTopics,
+        topics: Topics,
         cluster: ClusterView,
         outdated: OutdatedConfigs,
         inactive: InactivePermissions,
@@ -83,6 +84,7 @@ class Diagnosis:
         self._outdated = outdated
         self._inactive = inactive
 
+    @reads("cluster.diagnose")
     async def findings(
         self, topic: str = "", census_wait_s: float = CENSUS_WAIT_S, *, with_gaps: bool = True
     ) -> list[Finding]:
@@ -126,6 +128,7 @@ class Diagnosis:
         """Return the findings that follow from these statistics alone, worst first."""
         return worst_first(self._of_topics(topics))
 
+    @reads("topics.stats")
     async def of_loaded(self, stats: TopicStats) -> list[Finding]:
         """Like `of_topics` for one topic, with what its owner knows if it is a queue."""
         found = self.of_topics([stats])

@@ -20,6 +20,7 @@ from broker.service.administration.groups.values import (
     PartitionLags,
     TopicGroups,
 )
+from broker.service.administration.operation import reads
 from broker.service.administration.paging import Columns, reasons_of
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.topics.listing import check_scope
@@ -67,6 +68,7 @@ class GroupListing:
         self._leaders = broker.parts.leaders
         self._routing = routing
 
+    @reads("groups.list")
     async def list(self, tenant: str, namespace: str, page: PageRequest) -> GroupList:
         """Return a page of the groups of the cluster, of a tenant or of a tenant/namespace.
 
@@ -121,6 +123,7 @@ class GroupListing:
                 )
         return GroupSummary(*one[:5], tuple(sorted(topics)), one.lag, not has_gaps)
 
+    @reads("topics.stats")
     async def with_members(self, topics: Sequence[TopicStats]) -> Sequence[TopicStats]:
         """Add to the statistics of topics what the coordinators know about their groups.
 

@@ -26,6 +26,7 @@ from broker.service.administration.groups.values import (
     ResetTarget,
 )
 from broker.service.administration.limits import MAX_CONCURRENT_PARTITIONS
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.topics.listing import split_namespace
 from broker.service.broker import Broker
@@ -92,7 +93,15 @@ class _Group:
             )
 
 
-class RoutedGroups:
+def _on_group(namespace: str, group: str) -> Resource:
+    return Resource.named(namespace=namespace).with_group(group)
+
+
+def _on_reset(preview: OffsetReset) -> Resource:
+    return _on_group(preview.namespace, preview.group)
+
+
+class ConsumerGroups:
     """The operations on one group, for a principal that may do them to the group.
 
     They check its permissions on topics as the Kafka port does. A `namespace` is tenant/namespace.
@@ -105,6 +114,7 @@ class RoutedGroups:
         self._routing = routing
         self.shares = shares
 
+    @reads("groups.get")
     async def get(self, namespace: str, group: str, only_here: bool = False) -> GroupDetails:
         """Return a group's members and positions. A partition that fails has a `problem`."""
         return await self._at_coordinator(
@@ -115,6 +125,7 @@ class RoutedGroups:
             lambda admin: admin.groups.get(group, namespace=namespace),
         )
 
+    @reads("groups.reset")
     async def preview_reset(
         self, namespace: str, group: str, target: ResetTarget, only_here: bool = False
     ) -> OffsetReset:
@@ -136,6 +147,7 @@ class RoutedGroups:
             ),
         )
 
+    @changes("groups.reset", on=_on_reset)
     async def reset(self, preview: OffsetReset, only_here: bool = False) -> None:
         """Apply a preview. Raises ResourceInUse if the group has members, or has changed since."""
         await self._at_coordinator(
@@ -146,6 +158,7 @@ class RoutedGroups:
             lambda admin: admin.groups.reset(preview),
         )
 
+    @changes("groups.delete", on=_on_group)
     async def delete(self, namespace: str, group: str, only_here: bool = False) -> None:
         """Delete a group with its offsets. Raises ResourceInUse if it has members."""
         await self._at_coordinator(

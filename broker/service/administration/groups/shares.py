@@ -12,7 +12,7 @@ from broker.api.requests import SYSTEM
 from broker.features.groups.api import GroupError, Problem
 from broker.features.groups.share_requests import ShareRequests
 from broker.service.administration.subscriptions.local import has_consumers
-from broker.service.administration.subscriptions.routed import RoutedSubscriptions
+from broker.service.administration.subscriptions.routed import Subscriptions
 from magnetar.errors import SubscriptionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 
@@ -20,7 +20,7 @@ from magnetar.topic import TopicName
 class ShareAdministration:
     """The steps of requests that are authorized. Topics are named within the `namespace`."""
 
-    def __init__(self, shares: ShareRequests, subscriptions: RoutedSubscriptions) -> None:
+    def __init__(self, shares: ShareRequests, subscriptions: Subscriptions) -> None:
         self._shares = shares
         self._subscriptions = subscriptions
 

@@ -28,6 +28,7 @@ from broker.features.queues.routing.policies import Defaults, Policies, Policy
 from broker.features.queues.routing.table import Table, decode_table, encode_table, short_string
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import MQTT_SESSIONS, Binding, Exchange, Queue
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.topics.catalog import AdministeredCatalog
 from broker.service.administration.topics.listing import split_namespace
 from magnetar.abridge import quoted
@@ -65,7 +66,31 @@ def routing_resource(
     return exchange_resource(namespace, exchange or "")
 
 
-class ExchangeAdministration:
+def _on_exchange(namespace: str, name: str) -> Resource:
+    return routing_resource(namespace, name, None)
+
+
+def _on_new_exchange(namespace: str, info: ExchangeInfo) -> Resource:
+    return _on_exchange(namespace, info.name)
+
+
+def _on_source(namespace: str, info: BindingInfo) -> Resource:
+    return _on_exchange(namespace, info.exchange)
+
+
+def _on_message(namespace: str, exchange: str, key: str) -> Resource:
+    return routing_resource(namespace, exchange, None, key)
+
+
+def _on_queue(namespace: str, name: str) -> Resource:
+    return routing_resource(namespace, None, name)
+
+
+def _on_new_queue(namespace: str, info: QueueInfo) -> Resource:
+    return _on_queue(namespace, info.name)
+
+
+class Exchanges:
     """The lists return one page, and the `page` for the next call, which is empty at the end."""
 
     def __init__(self, requests: ExchangeRequests, catalog: AdministeredCatalog) -> None:
@@ -79,24 +104,29 @@ class ExchangeAdministration:
         """Return the topology to a request that is authorized for one exchange or queue."""
         return await self._requests.stored_topology(require_principal(), namespace)
 
+    @reads("exchanges.list")
     async def exchanges(self, namespace: str, page: str = "") -> tuple[list[ExchangeInfo], str]:
         topology = await self._topology(namespace)
         found, following = _page(topology.exchanges.values(), lambda one: [one.name], page)
         return [*map(exchange_info, found)], following
 
+    @reads("exchanges.list")
     async def queues(self, namespace: str, page: str = "") -> tuple[list[QueueInfo], str]:
         topology = await self._topology(namespace)
         active = filter(None, map(topology.active, topology.queues))
         found, following = _page(active, lambda one: [one.name], page)
         return [queue_info(namespace, one) for one in found], following
 
+    @reads("exchanges.list")
     async def bindings(self, namespace: str, page: str = "") -> tuple[list[BindingInfo], str]:
         found, following = _page((await self._topology(namespace)).bindings(), _binding_key, page)
         return [*map(binding_info, found)], following
 
+    @reads("exchanges.get")
     async def exchange(self, namespace: str, name: str) -> ExchangeInfo:
         return exchange_info((await self._stored(namespace)).exchange(name))
 
+    @changes("exchanges.declare", on=_on_new_exchange)
     async def create_exchange(
         self, namespace: str, info: ExchangeInfo, *, dry_run: bool = False
     ) -> None:
@@ -110,11 +140,13 @@ class ExchangeAdministration:
         if not dry_run:
             await self._requests.declare_exchange(require_principal(), namespace, wanted)
 
+    @changes("exchanges.delete", on=_on_exchange)
     async def delete_exchange(self, namespace: str, name: str, *, if_unused: bool) -> None:
         await self.exchange(namespace, name)
         principal = require_principal()
         await self._requests.delete_exchange(principal, namespace, name, if_unused=if_unused)
 
+    @changes("exchanges.bind", on=_on_source)
     async def bind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
         await self._stored(namespace)
         call = self._requests.check_binding if dry_run else self._requests.bind
@@ -122,6 +154,7 @@ class ExchangeAdministration:
         if dry_run:
             (await self._stored(namespace)).check_key(_binding(info))
 
+    @changes("exchanges.bind", on=_on_source)
     async def unbind(self, namespace: str, info: BindingInfo, *, dry_run: bool = False) -> None:
         principal, binding = require_principal(), _binding(info)
         await self._requests.check_binding(principal, namespace, binding, remove=True)
@@ -129,10 +162,12 @@ class ExchangeAdministration:
         if not dry_run:
             await self._requests.bind(principal, namespace, binding, remove=True)
 
+    @reads("exchanges.list")
     async def route(self, namespace: str, exchange: str, key: str, headers: Table) -> list[str]:
         """Return the queues that a message would reach, after its delay if it has one."""
         return route_in(await self._topology(namespace), exchange, key, headers)
 
+    @changes("topics.produce", on=_on_message, is_audited=False)
     async def publish(
         self,
         namespace: str,
@@ -150,6 +185,7 @@ class ExchangeAdministration:
         queues = await self._requests.publish(require_principal(), namespace, message)
         return sorted(one.name for one in queues)
 
+    @changes("queues.declare", on=_on_new_queue)
     async def create_queue(self, namespace: str, info: QueueInfo, *, dry_run: bool = False) -> None:
         arguments = _known(info.arguments, QUEUE_ARGUMENTS)
         wanted = Queue(info.name, info.durable, info.auto_delete, arguments)
@@ -176,10 +212,12 @@ class ExchangeAdministration:
         except TopicNotFound:
             return False
 
+    @changes("queues.purge", on=_on_queue)
     async def purge(self, namespace: str, name: str) -> int:
         (await self._stored(namespace)).queue(name)
         return await self._requests.purge(require_principal(), namespace, name)
 
+    @changes("queues.delete", on=_on_queue)
     async def delete_queue(
         self, namespace: str, name: str, *, if_unused: bool, if_empty: bool
     ) -> int:
@@ -188,10 +226,12 @@ class ExchangeAdministration:
             require_principal(), namespace, name, if_unused=if_unused, if_empty=if_empty
         )
 
+    @reads("exchanges.list")
     async def policies(self, namespace: str, *, with_matches: bool = False) -> list[QueuePolicy]:
         """Return the policies and then the operator policies, each sorted by name."""
         return await policies_in(await self._topology(namespace), with_matches=with_matches)
 
+    @changes("policies.set")
     async def set_policy(
         self, namespace: str, policy: QueuePolicy, *, dry_run: bool = False
     ) -> None:
@@ -200,6 +240,7 @@ class ExchangeAdministration:
         call = self._requests.check_policy if dry_run else self._requests.set_policy
         await call(require_principal(), namespace, Policy(policy.name, policy.is_operator, *rules))
 
+    @changes("policies.set")
     async def delete_policy(self, namespace: str, name: str, *, is_operator: bool = False) -> None:
         """Delete a policy. Raises ResourceNotFound."""
         principal, policy = require_principal(), Policy(name, is_operator)
@@ -209,9 +250,11 @@ class ExchangeAdministration:
             raise ResourceNotFound(f"no {kind} {quoted(name)}; list the policies")
         await self._requests.set_policy(principal, namespace, policy, remove=True)
 
+    @reads("exchanges.list")
     async def defaults(self, namespace: str) -> QueueDefaults:
         return QueueDefaults(*astuple((await self._topology(namespace)).policies.defaults))
 
+    @changes("policies.set")
     async def set_defaults(
         self, namespace: str, defaults: QueueDefaults, *, dry_run: bool = False
     ) -> None:

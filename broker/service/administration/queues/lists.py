@@ -19,6 +19,7 @@ from broker.features.queues.exchanges.unroutable import MAX_KEYS
 from broker.features.queues.routing.names import queue_name, queue_topic
 from broker.features.queues.routing.topology import Topology
 from broker.features.queues.routing.values import REPLY_PREFIX, Queue
+from broker.service.administration.operation import reads
 from broker.service.administration.paging import STILL_LISTING, Columns, Rows, reasons_of
 from broker.service.administration.queues.exchanges import queue_info
 from broker.service.administration.queues.local import QueueFigures
@@ -70,6 +71,7 @@ class QueueLists:
         self._tenants = tenants
         self._topologies = Topologies(broker, store)
 
+    @reads("queues.list")
     async def namespaces(self, tenant: str = "", namespace: str = "") -> list[str]:
         """Return `namespace`, or those of a tenant or the cluster whose queues the caller may list.
 
@@ -90,10 +92,12 @@ class QueueLists:
                         found.append(one)
         return found
 
+    @reads("queues.list")
     async def topologies(self, namespace: str = "") -> FoundTopologies:
         """Return the topology of a namespace, or those of all namespaces that have one."""
         return await self._topologies.read(await self.namespaces(namespace=namespace))
 
+    @reads("exchanges.list")
     async def topology(self, namespace: str) -> Topology:
         """Return a namespace's topology. Do not change it. Raises ConnectionFailed."""
         split_namespace(namespace)
@@ -102,6 +106,7 @@ class QueueLists:
             raise ConnectionFailed(f"broker {name}: {reason}; try again")
         return found.get(namespace, Topology())
 
+    @reads("queues.list")
     async def page(
         self, page: PageRequest, tenant: str = "", namespace: str = ""
     ) -> Rows[QueueSummary]:
@@ -139,6 +144,7 @@ class QueueLists:
         rows = sorted((row for report in reports for row in report), key=attrgetter("loaded"))
         return {row.topic: row for row in rows}, silent, unanswered | reasons_of(silent)
 
+    @reads("queues.list")
     async def unroutable(self, namespace: str = "") -> UnroutableList:
         """Return the sums over all brokers for one namespace, or for all, the newest first."""
         if namespace:
@@ -148,11 +154,13 @@ class QueueLists:
         )
         return UnroutableList(sum_of_unroutable(reports), reasons_of(silent))
 
+    @reads("cluster.diagnose")
     async def as_queues(self, found: list[Finding], silent: Silent) -> list[Finding]:
         """Return the findings, with those of the subscriptions of queues said as queues."""
         topics = {one.topic for one in found if queue_rules.may_be_of_queue(one)}
         return [*queue_rules.as_queues(found, await self.of_topics(topics, silent))]
 
+    @reads("cluster.diagnose")
     async def of_topics(self, names: set[str], silent: Silent) -> dict[str, tuple[str, Queue]]:
         """Return the namespace and the queue of those of these topics that are queues."""
         topics = {*map(TopicName.parse, names)}

@@ -15,6 +15,7 @@ from broker.features.queues.requests import ExchangeRequests
 from broker.features.queues.routing.names import queue_topic
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueCounts
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
+from broker.service.administration.operation import reads
 from broker.service.administration.queues.exchanges import queue_info
 from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
@@ -46,11 +47,13 @@ class QueueView:
         self._requests = requests
         self._routing = routing
 
+    @reads("queues.get")
     async def one(self, namespace: str, queue: Queue) -> ListedQueue:
         """Return a queue's current figures. This loads its topic, but is no use of the queue."""
         counts = await self._requests.inspect(require_principal(), namespace, queue)
         return ListedQueue(namespace, queue, await self._usage(namespace, queue, counts))
 
+    @reads("queues.get")
     async def stats(self, namespace: str, name: str) -> QueueStats:
         """Like `one`, in the type of the admin API. Raises ResourceNotFound."""
         principal = require_principal()
@@ -91,6 +94,7 @@ class QueueView:
         async with self._requests.in_time():
             return await self._routing.at_owner(queue_topic(namespace, queue), ask)
 
+    @reads("exchanges.list")
     async def all(
         self, queues: Sequence[tuple[str, Queue]], *, needs_all: bool = False
     ) -> list[ListedQueue]:

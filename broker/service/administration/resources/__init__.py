@@ -1,5 +1,6 @@
 """The broker's side of `magnetar export` and `apply`. It changes nothing, and loads no topic.
 
+- `operations`: the export and the plan
 - `services`: what the other modules read from
 - `exporting`: describes the cluster, a tenant, a namespace, or a page of topics or users
 - `stored_topics`: reads the names and subscriptions of topics

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from broker.service.administration.limits import PAGE_ITEMS
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.routing import Routing
 from broker.service.administration.topics.catalog import AdministeredCatalog
 from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
@@ -13,7 +14,7 @@ from magnetar.topic import TopicName
 FIRST = SchedulePage(())
 
 
-class RoutedSchedule:
+class Schedule:
     """Implements `ScheduleOperations` for any topic.
 
     The page tokens of a partitioned topic have the form PARTITION/PAGE.
@@ -23,6 +24,7 @@ class RoutedSchedule:
         self._catalog = catalog
         self._routing = routing
 
+    @reads("schedule.list")
     async def list(
         self, topic: str, *, from_ms: int = 0, until_ms: int = 0, page_size: int = 0, page: str = ""
     ) -> SchedulePage:
@@ -49,6 +51,7 @@ class RoutedSchedule:
             return SchedulePage(tuple(found), page)
         return SchedulePage(tuple(found), f"{at}/{page}" if at < len(names) else "")
 
+    @reads("schedule.count")
     async def count(self, topic: str) -> int:
         return sum(
             await self._routing.at_used_partitions(
@@ -56,6 +59,7 @@ class RoutedSchedule:
             )
         )
 
+    @changes("schedule.cancel")
     async def cancel(self, topic: str, scheduled_id: ScheduledId) -> ScheduleOutcome:
         if (name := await self._partition(topic, scheduled_id)) is None:
             return ScheduleOutcome.UNKNOWN
@@ -63,6 +67,7 @@ class RoutedSchedule:
             name, lambda owner, full: owner.schedule.cancel(full, scheduled_id)
         )
 
+    @changes("schedule.move")
     async def move(
         self, topic: str, scheduled_id: ScheduledId, deliver_at_ms: int
     ) -> ScheduleOutcome:

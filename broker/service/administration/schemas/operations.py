@@ -16,7 +16,9 @@ from broker.schemas.confluent.conversion import text_of as registered_text
 from broker.schemas.confluent.names import checked_subject, resource_of, topic_of
 from broker.schemas.confluent.subjects import CONCURRENT_READS, Subjects
 from broker.schemas.files import SchemaFile
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.paging import Columns
+from broker.service.administration.tenants.operations import on_topic
 from broker.service.administration.topics.listing import check_scope
 from broker.service.broker import Broker
 from magnetar.abridge import quoted
@@ -103,8 +105,8 @@ class Versions:
         return SchemaDiff(earlier.number, later.number, fields, tuple(lines))
 
 
-class SchemaAdministration:
-    """Serves what the current principal may read. The caller authorizes an upload or a check."""
+class Schemas:
+    """The schemas of topics. The lists have only what the current principal may read."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -114,6 +116,7 @@ class SchemaAdministration:
     def _subjects(self, subject: Subject) -> Subjects:
         return Subjects(self._context, subject.tenant, subject.namespace)
 
+    @reads("schemas.find")
     async def list(self, tenant: str, namespace: str, page: PageRequest) -> SubjectList:
         """Return one page of subjects. Only the histories of that page are read."""
         COLUMNS.check(page)
@@ -158,6 +161,7 @@ class SchemaAdministration:
             compatibility=(await self.compatibility(subject))[0],
         )
 
+    @reads("schemas.get")
     async def compatibility(self, subject: Subject) -> tuple[str, str]:
         """Return the policy for an upload, and that for Confluent's API, whose default differs."""
         of_confluent = (await self._subjects(subject).level(subject)).value
@@ -165,6 +169,7 @@ class SchemaAdministration:
             return of_confluent, of_confluent
         return (await self._broker.resolver.resolve(topic)).schema_compatibility.value, of_confluent
 
+    @reads("schemas.find")
     async def versions(self, named: Named) -> Versions:
         """Read a history, which may be empty. Raises Unauthorized."""
         subjects = self._subjects(named.subject)
@@ -176,6 +181,29 @@ class SchemaAdministration:
         ]
         return Versions(named, every, subjects)
 
+    @reads("schemas.get")
+    async def get(self, topic: TopicName, version: int | None = None) -> SchemaVersion:
+        return await self._broker.schemas.get(topic, version)
+
+    @reads("schemas.get")
+    async def history(self, topic: TopicName) -> SchemaHistory:
+        return await self._broker.schemas.history(topic)
+
+    @reads("schemas.check")
+    async def check(self, topic: TopicName, schema: SchemaInfo) -> SchemaVersion | None:
+        """Raise IncompatibleSchema if an upload would. Return the version that it already is."""
+        return await self._broker.schemas.check(topic, schema)
+
+    @changes("schemas.upload", on=on_topic)
+    async def upload(self, topic: TopicName, schema: SchemaInfo) -> SchemaVersion:
+        return await self._broker.schemas.register(topic, schema)
+
+    @changes("schemas.delete", on=on_topic)
+    async def delete(self, topic: TopicName, *, force: bool = False) -> int:
+        """Delete all versions, and return the number of the last."""
+        return await self._broker.schemas.delete(topic, force=force)
+
+    @reads("schemas.check")
     async def schema_in(self, topic: TopicName, file: SchemaFile) -> SchemaInfo:
         """Return the schema that a file defines for a topic. Raises InvalidArgument."""
         current = (await self._context.registry.history(topic)).current

@@ -18,6 +18,7 @@ from broker.service.administration.limits import (
     SEARCH_STEP_S,
 )
 from broker.service.administration.messages.stored_messages import size_of
+from broker.service.administration.operation import reads
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.search.criteria import Criteria
 from broker.service.administration.search.page_token import SearchState
@@ -47,6 +48,7 @@ class TopicSearch:
         self._access = access
         self._clock = clock
 
+    @reads("messages.search")
     async def page(
         self,
         topic: str,
@@ -87,6 +89,7 @@ class TopicSearch:
             if not wanted or size_bytes >= PEEK_BYTES or self._clock.monotonic_s() >= until_s:
                 return _page(state, found, warnings, state.token())
 
+    @reads("messages.search")
     async def newest(self, topic: str, count: int, max_data_bytes: int) -> list[StoredMessage]:
         """Return the newest messages of all partitions, newest first."""
         query = SearchQuery(delayed=False, newest=count, max_data_bytes=max_data_bytes)
@@ -107,6 +110,7 @@ class TopicSearch:
             key=lambda one: (one.append_timestamp, one.message_id),
         )
 
+    @reads("messages.search")
     async def from_offset(
         self, topic: str, partition: int, offset: int, count: int, max_data_bytes: int
     ) -> PartitionMatches:
@@ -134,10 +138,12 @@ class TopicSearch:
                 raise
             return PartitionMatches()  # a partition does not exist until its first use
 
+    @reads("messages.search")
     async def count(self, topic: str, query: SearchQuery) -> int:
         """Return the number of the topic's messages in the query's range of time."""
         return sum(one.total_messages for one in await self._counts(topic, query))
 
+    @reads("messages.search")
     async def may_search(self, topic: str) -> bool:
         return await self._access.allows(require_principal(), SEARCH, Resource.named(topic=topic))
 

@@ -14,11 +14,12 @@ from dataclasses import replace
 from typing import Final
 
 from broker.peers.sharing import Sharing
+from broker.service.administration.operation import changes
 from broker.service.administration.sites.access_comparison import AccessComparison
 from broker.service.administration.sites.backlog_comparison import missing_backlogs
 from broker.service.administration.sites.failover_statistics import FailoverStatistics
 from broker.service.administration.sites.origin_comparison import OriginComparison
-from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
 from broker.topic.replication.replicator import connecting_to, values_gap
@@ -43,7 +44,7 @@ class Failover:
         broker: Broker,
         tenants: TenantAdministration,
         users: UserAdministration,
-        topics: RoutedTopics,
+        topics: Topics,
         sharing: Sharing,
         transport: Callable[[str], Transport],
     ) -> None:
@@ -55,6 +56,7 @@ class Failover:
         self.statistics = FailoverStatistics(broker, topics, transport)
         self._access = AccessComparison(broker.peers, users, sharing, transport)
 
+    @changes("clusters.failover")
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
         """Advance the failover, and return its status as soon as a step would need a long wait.
 

@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Final
 
 from broker.service.administration.limits import PAGE_ITEMS_MAX
-from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from magnetar.admin.codec import fill, read
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
-from magnetar.admin.topics import Topics
+from magnetar.admin.topics import Topics as RemoteTopics
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import NotSupported, TopicNotFound
 from magnetar.topic import TopicName
@@ -30,7 +30,7 @@ class FailoverStatistics:
     """`transport` returns the connection to a named peer cluster."""
 
     def __init__(
-        self, broker: Broker, topics: RoutedTopics, transport: Callable[[str], Transport]
+        self, broker: Broker, topics: Topics, transport: Callable[[str], Transport]
     ) -> None:
         self._peers = broker.peers
         self._resolver = broker.resolver
@@ -48,7 +48,7 @@ class FailoverStatistics:
         transport = self._transport(cluster)
         with suppress(NotSupported):
             return await self._in_pages(transport, namespace, clusters)
-        return await self._one_by_one(Topics(transport), namespace, clusters)
+        return await self._one_by_one(RemoteTopics(transport), namespace, clusters)
 
     async def respond(self, request: pb.FailoverStatsRequest, reply: pb.FailoverStatsReply) -> None:
         """Write one page of statistics to the reply for a peer."""
@@ -78,13 +78,13 @@ class FailoverStatistics:
                 if await self._is_replicated(stats.topic, clusters)
             ]
             for names in _chunks(reply.other_topics):
-                found += await self._of_topics(Topics(transport), names, clusters)
+                found += await self._of_topics(RemoteTopics(transport), names, clusters)
             if not reply.next_page:
                 return found
             request.page = reply.next_page
 
     async def _one_by_one(
-        self, topics: RoutedTopics | Topics, namespace: str, clusters: Collection[str]
+        self, topics: Topics | RemoteTopics, namespace: str, clusters: Collection[str]
     ) -> list[TopicStats]:
         return [
             stats
@@ -93,7 +93,7 @@ class FailoverStatistics:
         ]
 
     async def _of_topics(
-        self, topics: RoutedTopics | Topics, names: Sequence[str], clusters: Collection[str]
+        self, topics: Topics | RemoteTopics, names: Sequence[str], clusters: Collection[str]
     ) -> list[TopicStats]:
         async def of_topic(name: str) -> Sequence[TopicStats]:
             if not await self._is_replicated(name, clusters):
@@ -112,7 +112,7 @@ class FailoverStatistics:
 
 
 async def _names(
-    topics: RoutedTopics | Topics, namespace: str, page: str
+    topics: Topics | RemoteTopics, namespace: str, page: str
 ) -> AsyncIterator[Sequence[str]]:
     """Yield the persistent topics after the name `page`, in order and some at a time."""
     while True:

@@ -12,6 +12,7 @@ from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.groups.feature import GROUP
 from broker.service.administration.cluster.local_inspection import visible
 from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.operation import reads
 from broker.service.administration.paging import STILL_LISTING, Columns, reasons_of
 from broker.service.administration.queues.lists import QueueLists
 from broker.service.administration.routing import Owner, Routing, Silent
@@ -81,6 +82,7 @@ class BacklogListing:
         self._groups = groups
         self._queues = queues
 
+    @reads("cluster.diagnose")
     async def list(
         self,
         tenant: str,

@@ -6,6 +6,7 @@ A pattern subscription consumes all topics whose names match a pattern.
 from __future__ import annotations
 
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
+from broker.service.administration.operation import changes
 from broker.service.administration.topics.listing import split_namespace
 from magnetar.errors import NotFound, NotSupported, ResourceNotFound
 from magnetar.runtime.clock import Clock
@@ -26,7 +27,8 @@ class Patterns:
         self._subscriptions = subscriptions
         self._clock = clock
 
-    async def subscribe(self, namespace: str, *names: str) -> int:
+    @changes("subscriptions.create")
+    async def subscribe(self, namespace: str, pattern: str, subscription: str, member: str) -> int:
         """Store a pattern subscription if it is new, and return its start time in ms.
 
         Raises ResourceNotFound or NotSupported.
@@ -41,7 +43,12 @@ class Patterns:
             await self._namespaces.get(tenant, local)
         except NotFound:
             raise ResourceNotFound(f"namespace {namespace} does not exist") from None
-        return await self._records.begin(tenant, local, paths.key_of(*names), self._clock.wall_ms())
+        key = paths.key_of(pattern, subscription, member)
+        return await self._records.begin(tenant, local, key, self._clock.wall_ms())
 
-    async def unsubscribe(self, namespace: str, *names: str) -> None:
-        await self._records.end(*split_namespace(namespace), paths.key_of(*names))
+    @changes("subscriptions.delete")
+    async def unsubscribe(
+        self, namespace: str, pattern: str, subscription: str, member: str
+    ) -> None:
+        key = paths.key_of(pattern, subscription, member)
+        await self._records.end(*split_namespace(namespace), key)

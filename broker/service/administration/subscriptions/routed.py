@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
+from broker.access.context import acting_as
+from broker.access.rules import Resource
+from broker.api.requests import SYSTEM
 from broker.service.administration.messages.places import place_of
+from broker.service.administration.operation import changes, reads, require
 from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.routing import Routing
@@ -17,13 +22,14 @@ from magnetar.admin.backlog_values import BacklogAnalysis, DiscardPreview
 from magnetar.admin.optional_names import LEFT_OUT
 from magnetar.admin.topic_values import PeekedMessages, SubscriptionStats, Where
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
+from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, SubscriptionNotFound
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from metadata.operations import OperationKind
+from tenants.properties import changed_properties, check_changeable
 
 
-class RoutedSubscriptions:
+class Subscriptions:
     """Implements `SubscriptionOperations` for any topic.
 
     Changes to a partitioned topic run through `PartitionedOperations`, so that they apply to all
@@ -38,6 +44,7 @@ class RoutedSubscriptions:
         self._operations = operations
         self._subscribing = subscribing
 
+    @changes("subscriptions.create")
     async def create(
         self, topic: str, subscription: str, start: Where = InitialPosition.Earliest
     ) -> None:
@@ -50,12 +57,46 @@ class RoutedSubscriptions:
             topic, lambda owner, name: owner.subscriptions.create(name, subscription, start)
         )
 
+    @changes("subscriptions.create")
+    async def create_with(
+        self,
+        topic: str,
+        subscription: str,
+        start: Where,
+        *,
+        properties: Mapping[str, str],
+        replicated: bool,
+    ) -> None:
+        """Create a subscription with its settings, or nothing."""
+        if properties:
+            check_changeable(self._routing.format_level())
+            changed_properties((), properties, "subscription")
+        if replicated:
+            await require(self.replicate, Resource.named(topic=topic, subscription=subscription))
+        await self.create(topic, subscription, start)
+        try:
+            if properties:
+                await self.replace_properties(topic, subscription, properties)
+            if replicated:
+                await self.replicate(topic, subscription)
+        except MagnetarError:  # only its owners know whether they can replicate it
+            with acting_as(SYSTEM), suppress(MagnetarError):
+                await self.delete(topic, subscription)
+            raise
+
+    @changes("subscriptions.delete")
+    async def leave(self, topic: str, subscription: str, member: str) -> None:
+        """End a consumer's subscription, as its `unsubscribe` does."""
+        await self._subscribing.leave(topic, subscription, member)
+
+    @reads("subscriptions.list")
     async def list(self, topic: str) -> tuple[str, ...]:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.subscriptions.list(name), lambda _: ()
         )
         return tuple(sorted({name for names in found for name in names}))
 
+    @reads("subscriptions.stats")
     async def stats(self, topic: str, subscription: str, *, member: str = "") -> SubscriptionStats:
         found = await self._routing.at_subscribed_partitions(
             topic,
@@ -65,6 +106,7 @@ class RoutedSubscriptions:
         )
         return found[0] if len(found) == 1 else sum_of_partitions(found)
 
+    @changes("subscriptions.delete")
     async def delete(
         self, topic: str, subscription: str, force: bool = False, *, member: str = ""
     ) -> None:
@@ -89,6 +131,7 @@ class RoutedSubscriptions:
             ),
         )
 
+    @changes("subscriptions.seek")
     async def seek(self, topic: str, subscription: str, where: Where, *, member: str = "") -> None:
         await self._refuse_id(topic, where)
         if (whole := await self._operations.topic(topic)) and not isinstance(where, MessageId):
@@ -111,6 +154,7 @@ class RoutedSubscriptions:
             ),
         )
 
+    @changes("subscriptions.seek")
     async def seek_after(self, topic: str, subscription: str, message_id: MessageId) -> None:
         await self._refuse_id(topic, message_id)
         await self._routing.at_subscribed_partitions(
@@ -118,6 +162,7 @@ class RoutedSubscriptions:
             lambda owner, name: owner.subscriptions.seek_after(name, subscription, message_id),
         )
 
+    @changes("subscriptions.skip")
     async def skip(self, topic: str, subscription: str, messages: int, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
@@ -137,12 +182,14 @@ class RoutedSubscriptions:
             )
         )
 
+    @reads("subscriptions.stats")
     async def properties(self, topic: str, subscription: str) -> dict[str, str]:
         found = await self._routing.at_subscribed_partitions(
             topic, lambda owner, name: owner.subscriptions.properties(name, subscription)
         )
         return found[0]  # a partition that was added later may have none
 
+    @changes("subscriptions.create")
     async def replace_properties(
         self, topic: str, subscription: str, properties: Mapping[str, str]
     ) -> None:
@@ -153,11 +200,13 @@ class RoutedSubscriptions:
             ),
         )
 
+    @changes("subscriptions.replicate")
     async def replicate(self, topic: str, subscription: str) -> None:
         await self._routing.at_subscribed_partitions(
             topic, lambda owner, name: owner.subscriptions.replicate(name, subscription)
         )
 
+    @changes("subscriptions.clear_backlog")
     async def clear_backlog(self, topic: str, subscription: str, *, member: str = "") -> int:
         if whole := await self._operations.topic(topic):
             return await self._operations.run(
@@ -172,6 +221,7 @@ class RoutedSubscriptions:
             )
         )
 
+    @changes("subscriptions.expire")
     async def expire(
         self, topic: str, subscription: str, older_than_ms: int, *, member: str = ""
     ) -> int:
@@ -193,6 +243,7 @@ class RoutedSubscriptions:
             )
         )
 
+    @reads("subscriptions.stats")
     async def preview_discard(
         self,
         topic: str,
@@ -218,6 +269,7 @@ class RoutedSubscriptions:
         )
         return sum_of_previews(found)
 
+    @reads("subscriptions.peek")
     async def analyze_backlog(
         self, topic: str, subscription: str, *, member: str = "", start: MessageId | None = None
     ) -> BacklogAnalysis:
@@ -234,6 +286,7 @@ class RoutedSubscriptions:
             ),
         )
 
+    @reads("subscriptions.peek")
     async def peek(
         self,
         topic: str,

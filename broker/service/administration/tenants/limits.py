@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource
+from broker.service.administration.operation import changes, reads
 from broker.service.broker import Broker
 from broker.service.doctor import tenant_rules
 from broker.topic.rates.tenant_quota import RATES
@@ -25,15 +26,18 @@ class AdministeredLimits:
         self._stored = TenantLimitAdministration(store, broker.format_level)
         self._users = UserRepository(store)
 
+    @reads("tenants.get")
     async def get(self, tenant: str) -> TenantLimits:
         return await self._stored.get(tenant)
 
+    @changes("tenants.update")
     async def set(self, tenant: str, changes: Mapping[str, int]) -> TenantLimits:
         """Change limits. This broker applies them at once, and others when their watches fire."""
         changed = await self._stored.set(tenant, changes)
         await self._broker.tenant_limits.refresh(tenant)
         return changed
 
+    @reads("tenants.get")
     async def usage(self, tenant: str) -> TenantUsage:
         limits, exchange = await self._stored.get(tenant), self._broker.tenant_usage
         parts = [one.rates for one in exchange.parts(tenant) if one.rates]
@@ -49,6 +53,7 @@ class AdministeredLimits:
             **rates,
         )
 
+    @reads("cluster.diagnose")
     async def add_findings(self, found: list[Finding], only: str = "") -> None:
         """Append the limits that are reached, of the tenants that the caller administers.
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 from contextlib import suppress
 
 from broker.access.context import require_principal
+from broker.access.rules import Resource
 from broker.api.internal_topics import TOPOLOGY_TOPIC, TRANSACTION_TOPICS
 from broker.features.queues.requests import queue_resource
 from broker.features.queues.routing.names import queue_topic
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue
-from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.administration.operation import changes, require
+from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from broker.topic.retention.holds import TRANSACTION
 from magnetar.errors import ResourceInUse, TopicNotFound
@@ -18,11 +20,12 @@ from tenants.administration import TenantAdministration
 
 
 class NamespaceDeletion:
-    def __init__(self, broker: Broker, tenants: TenantAdministration, topics: RoutedTopics) -> None:
+    def __init__(self, broker: Broker, tenants: TenantAdministration, topics: Topics) -> None:
         self._broker = broker
         self._tenants = tenants
         self._topics = topics
 
+    @changes("namespaces.delete", on=Resource)
     async def delete(self, tenant: str, namespace: str, *, with_queues: bool = False) -> None:
         """Delete a namespace that has no topics of users, except for queues if `with_queues`.
 
@@ -40,6 +43,7 @@ class NamespaceDeletion:
         for name in names:  # first, so that a refusal deletes nothing
             if name.local in TRANSACTION_TOPICS:
                 await self._refuse_unfinished(name)
+            await require(Topics.delete, Resource.of(name))
         for topic, queue in queues.items():
             await self._broker.exchanges.delete_queue(
                 require_principal(), full, queue.name, queue.holder

@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import zip_longest
 
 from broker.service.administration.cluster.view import ClusterView
+from broker.service.administration.operation import reads
 from broker.service.administration.topics.routed import RoutedAdministration
 from broker.service.administration.topics.stats import UNKNOWN
 from ledger.driver import LedgerStore
@@ -39,6 +40,7 @@ class Placement:
         self._members = members
         self._ledgers = ledgers
 
+    @reads("topics.stats")
     async def of_topic(self, topic: str, *, offset: int, limit: int) -> TopicPlacement:
         check_range(offset=offset, limit=limit)
         report = await self._topics.topics.why_space(topic)

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
+from broker.access.context import require_principal
+from broker.access.rules import Resource
 from broker.service.administration.groups.listing import GroupListing
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.partitions.resizing import Resizing
 from broker.service.administration.routing import Routing, Work
-from broker.service.administration.schedule.routed import RoutedSchedule
-from broker.service.administration.subscriptions.routed import RoutedSubscriptions
+from broker.service.administration.schedule.routed import Schedule
+from broker.service.administration.subscriptions.routed import Subscriptions
 from broker.service.administration.subscriptions.subscribing import Subscribing
 from broker.service.administration.topics.catalog import AdministeredCatalog
 from broker.service.administration.topics.listing import joined, topic_filter
@@ -42,13 +45,13 @@ class RoutedAdministration:
         resizing: Resizing,
         groups: GroupListing,
     ) -> None:
-        self.topics = RoutedTopics(catalog, routing, operations, subscribing, resizing, groups)
-        self.subscriptions = RoutedSubscriptions(routing, operations, subscribing)
-        self.messages = RoutedMessages(routing)
-        self.schedule = RoutedSchedule(routing, catalog)
+        self.topics = Topics(catalog, routing, operations, subscribing, resizing, groups)
+        self.subscriptions = Subscriptions(routing, operations, subscribing)
+        self.messages = Messages(routing)
+        self.schedule = Schedule(routing, catalog)
 
 
-class RoutedTopics:
+class Topics:
     """Operations on whole topics."""
 
     def __init__(
@@ -62,17 +65,22 @@ class RoutedTopics:
     ) -> None:
         self._catalog = catalog
         self._groups = groups
-        self.resizing = resizing
+        self._resizing = resizing
         self._operations = operations
         self._subscribing = subscribing
         self._routing = routing
 
+    @changes("topics.create")
     async def create(
         self, topic: str, partitions: int = 0, properties: Mapping[str, str] | None = None
     ) -> TopicInfo:
         """Create a topic. Raises ResourceExists, or ResourceNotFound for a missing namespace."""
+        if properties:  # who may create a topic may describe it, as may a peer
+            resource = Resource.named(topic=topic)
+            await self._routing.access.check_not_refused(require_principal(), "policies.set", resource)
         return await self._catalog.create(topic, partitions, properties)
 
+    @changes("topics.grow")
     async def grow(self, topic: str, partitions: int) -> TopicInfo:
         """Increase the number of partitions.
 
@@ -80,7 +88,7 @@ class RoutedTopics:
         """
         name = TopicName.parse(topic)
         if name.persistent and await self._catalog.is_resized(name):
-            await self.resizing.resize(topic, partitions, only_grow=True)
+            await self._resizing.resize(topic, partitions, only_grow=True)
             return await self.get(topic)
         if 0 < await self._catalog.partitions_of(name) < partitions:
             if (whole := await self._operations.topic(topic)) is not None:
@@ -89,11 +97,13 @@ class RoutedTopics:
                 _refuse_growth_during_upgrade(await self._stats_of_owners(topic))
         return await self._catalog.grow(topic, partitions)
 
+    @changes("topics.resize")
     async def resize(self, topic: str, partitions: int) -> TopicInfo:
         """Add or remove partitions, and keep each key in order; see `Resizing.resize`."""
-        await self.resizing.resize(topic, partitions)
+        await self._resizing.resize(topic, partitions)
         return await self.get(topic)
 
+    @reads("topics.list")
     async def list(
         self,
         namespace: str,
@@ -126,10 +136,12 @@ class RoutedTopics:
         )
         return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent.brokers)
 
+    @reads("topics.get")
     async def get(self, topic: str) -> TopicInfo:
         """Return the topic's metadata without loading the topic."""
         return await self._catalog.get(topic)
 
+    @reads("topics.stats")
     async def stats(self, topic: str) -> TopicStats:
         """Return the statistics of all partitions, with the members of consumer groups."""
         return (await self._groups.with_members([await self._stats_of_owners(topic)]))[0]
@@ -141,6 +153,7 @@ class RoutedTopics:
         base = TopicName.parse(topic).full
         return found[0] if found[0].topic == base else sum_of_topics(base, found)
 
+    @changes("topics.terminate")
     async def terminate(self, topic: str) -> tuple[MessageId, ...]:
         """Make the topic reject new messages permanently.
 
@@ -148,7 +161,7 @@ class RoutedTopics:
         """
         if (whole := await self._operations.topic(topic)) is not None:
             await self._operations.run(whole, Proposal(kind=OperationKind.TERMINATE))
-            return await RoutedMessages(self._routing).last_ids(topic)
+            return await Messages(self._routing).last_ids(topic)
         if len(await self._routing.names(topic)) > 1:
             stats = await self._stats_of_owners(topic)
             if stats.scheduled_messages:
@@ -160,6 +173,7 @@ class RoutedTopics:
         )
         return tuple(message_id for ids in found for message_id in ids)
 
+    @changes("topics.truncate")
     async def truncate(self, topic: str) -> int:
         """Delete all current messages, and return their number."""
         if (whole := await self._operations.topic(topic)) is not None:
@@ -170,6 +184,7 @@ class RoutedTopics:
             )
         )
 
+    @changes("topics.forget_producers")
     async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
         """Forget idle producer names, and return their highest number in any partition."""
 
@@ -183,12 +198,14 @@ class RoutedTopics:
             await self._routing.at_partitions(topic, forget(MAX_UINT64), lambda: 0)
         return max(await self._routing.at_used_partitions(topic, forget(idle_ms), lambda _: 0))
 
+    @changes("topics.compact")
     async def compact(self, topic: str) -> None:
         """Start to compact the messages that the topic has now."""
         await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.topics.compact(name), lambda _: None
         )
 
+    @changes("topics.offload")
     async def offload(
         self, topic: str, *, before: MessageId | None = None, keep_bytes: int = 0
     ) -> None:
@@ -207,6 +224,7 @@ class RoutedTopics:
             lambda owner, name: owner.topics.offload(name, before=before),
         )
 
+    @changes("policies.set")
     async def set_properties(self, topic: str, changes: PropertyChanges) -> None:
         """Set the named properties, and remove those whose value is None."""
         if not await self._catalog.set_properties_if_partitioned(topic, changes):
@@ -215,6 +233,7 @@ class RoutedTopics:
                 lambda owner, name: owner.topics.set_properties(name, changes),
             )
 
+    @changes("topics.unload")
     async def unload(self, topic: str) -> None:
         """Close the topic at its owner; its next use loads it again.
 
@@ -224,6 +243,7 @@ class RoutedTopics:
             topic, lambda owner, name: owner.topics.unload(name), lambda _: None
         )
 
+    @changes("topics.delete")
     async def delete(
         self, topic: str, force: bool = False, *, allow_internal: bool = False
     ) -> None:
@@ -251,6 +271,7 @@ class RoutedTopics:
         await self._catalog.close_partitions(name)
         await self._end_partitions(name)
 
+    @changes("topics.delete")
     async def finish_deletion(self, topic: str) -> None:
         """Finish the deletion of a partitioned topic, if it was interrupted."""
         name = TopicName.parse(topic)
@@ -266,6 +287,7 @@ class RoutedTopics:
         )
         await self._catalog.forget(name)
 
+    @reads("topics.stats")
     async def why_space(self, topic: str) -> SpaceReport:
         """Report why each of the topic's ledgers is still kept."""
         found = await self._routing.at_used_partitions(
@@ -325,18 +347,20 @@ async def _partition_of(routing: Routing, topic: str, message_id: MessageId) -> 
     raise InvalidArgument(f"message {message_id} is not in any partition of {topic}")
 
 
-class RoutedMessages:
+class Messages:
     """Implements `MessageOperations` for any topic."""
 
     def __init__(self, routing: Routing) -> None:
         self._routing = routing
 
+    @reads("messages.get")
     async def get(self, topic: str, message_id: MessageId) -> StoredMessage:
         return await self._routing.at_owner(
             await _partition_of(self._routing, topic, message_id),
             lambda owner, full: owner.messages.get(full, message_id),
         )
 
+    @reads("messages.first_ids")
     async def id_at(self, topic: str, offset: int) -> MessageId:
         if offset < 0:
             raise InvalidArgument(f"invalid offset {offset}; offsets begin at 0")
@@ -350,12 +374,14 @@ class RoutedMessages:
             names[0], lambda owner, full: owner.messages.id_at(full, offset)
         )
 
+    @reads("messages.first_ids")
     async def first_ids(self, topic: str, from_ms: int) -> tuple[MessageId, ...]:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.messages.first_ids(name, from_ms), lambda _: ()
         )
         return tuple(message_id for ids in found for message_id in ids)
 
+    @reads("messages.last_ids")
     async def last_ids(self, topic: str) -> tuple[MessageId, ...]:
         found = await self._routing.at_used_partitions(
             topic, lambda owner, name: owner.messages.last_ids(name), lambda _: ()

@@ -9,6 +9,7 @@ from broker.api.single_ids import stored_place
 from broker.cluster.leaders import Leaders
 from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
+from broker.service.administration.operation import reads
 from broker.service.administration.routing import Routing
 from broker.service.administration.search.topic_search import TopicSearch
 from broker.service.administration.search.values import SearchQuery
@@ -47,6 +48,7 @@ class RoutedTrace:
         self._search = search
         self._clock = clock
 
+    @reads("messages.trace")
     async def of(self, topic: str, message_id: MessageId | ScheduledId) -> MessageTrace:
         """Trace a message. Raises MessageNotFound or InvalidArgument."""
         names = await self._routing.names(topic)

@@ -11,6 +11,7 @@ from broker.api.half_messages import Decide, Decision
 from broker.api.requests import SYSTEM, NotPermitted
 from broker.api.transactions import Status, id_in
 from broker.features.transactions.api import PULSAR_NAMESPACE, TransactionHandle
+from broker.service.administration.operation import changes, reads
 from broker.service.administration.paging import Rows
 from broker.service.administration.routing import Owner, Routing
 from broker.service.administration.topics.listing import check_scope
@@ -40,7 +41,7 @@ from magnetar.topic import TopicName
 _HALF_MESSAGE: Final = "@scheduled:"
 
 
-class TransactionAdministration:
+class Transactions:
     """Serves the admin calls on transactions, for the current principal."""
 
     def __init__(self, broker: Broker, routing: Routing) -> None:
@@ -49,6 +50,7 @@ class TransactionAdministration:
         self._half_messages = RoutedHalfMessages(routing)
         self._here = LocalTransactions(broker)
 
+    @reads("transactions.list")
     async def list(
         self, wanted: TransactionFilter, page: PageRequest, *, only_here: bool = False
     ) -> TransactionList:
@@ -67,6 +69,7 @@ class TransactionAdministration:
         parts, silent = await self._routing.at_every_broker(part)
         return TransactionList(*COLUMNS.merge(parts, page, silent))
 
+    @changes("transactions.abort")
     async def abort(self, namespace: str, transaction: str) -> None:
         """Abort a transaction that uses the namespace, for which the caller is authorized.
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from broker.api.requests import SYSTEM
 from broker.service.administration.messages import stored_messages
-from broker.service.administration.topics.routed import RoutedAdministration
+from broker.service.administration.operations import AdministrationApi
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -33,22 +34,22 @@ EARLIEST = InitialPosition.Earliest
 
 
 @asynccontextmanager
-async def one_broker() -> AsyncIterator[tuple[Node, RoutedAdministration]]:
+async def one_broker() -> AsyncIterator[tuple[Node, AdministrationApi]]:
     async with world() as made:
         node = await made.broker()
-        yield node, DirectPeers().add(node).topics
+        yield node, DirectPeers().add(node)
 
 
 @asynccontextmanager
 async def owner_and_other(
     made: World,
-) -> AsyncIterator[tuple[Node, Node, RoutedAdministration, DirectPeers]]:
+) -> AsyncIterator[tuple[Node, Node, AdministrationApi, DirectPeers]]:
     """TOPIC's owner, another broker, and the other's administration."""
     between = DirectPeers()
     nodes = [await made.broker("b1"), await made.broker("b2")]
     administrations = [between.add(node) for node in nodes]
     await nodes[0].broker.open_producer(SYSTEM, TOPIC, "p", 0, lambda _: None, lambda _: None)
-    yield nodes[0], nodes[1], administrations[1].topics, between
+    yield nodes[0], nodes[1], administrations[1], between
 
 
 async def test_a_topic_is_made_once_and_shown() -> None:
@@ -339,7 +340,7 @@ async def test_a_topic_that_nobody_serves_is_taken() -> None:
 async def test_a_call_that_changed_hands_is_looked_up_again() -> None:
     async with world() as made, owner_and_other(made) as (owner, _, admin, between):
         topic = await owner.topic()
-        reached = between.known[str(owner.broker.address)].here.subscriptions
+        reached = between.known[str(owner.broker.address)].steps.here.subscriptions
         create = reached.create
 
         async def moved_meanwhile(*given: object) -> None:
@@ -366,7 +367,7 @@ async def test_a_call_gives_up_when_no_owner_is_found(monkeypatch: pytest.Monkey
             def topics(self) -> object:
                 raise OwnerUnreachable("refused")
 
-        between.known[next(iter(between.known))] = type("Gone", (), {"here": Unreachable()})()  # type: ignore[assignment]
+        between.known[next(iter(between.known))] = SimpleNamespace(steps=SimpleNamespace(here=Unreachable()))
 
         with pytest.raises(ConnectionFailed, match=r"no broker .* refused"):
             await admin.topics.stats(TOPIC)

@@ -8,7 +8,7 @@ import logging
 import pytest
 
 from broker.api.requests import SubscriptionKind
-from broker.service.administration.topics.routed import RoutedAdministration
+from broker.service.administration.operations import AdministrationApi
 from magnetar import Client
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -37,9 +37,9 @@ async def member(node: Node, name: str, permits: int = 100) -> Subscriber:
     )
 
 
-async def group_of_two(node: Node) -> RoutedAdministration:
+async def group_of_two(node: Node) -> AdministrationApi:
     """`a` has acknowledged the first of three messages, `b` nothing."""
-    admin = DirectPeers().add(node).topics
+    admin = DirectPeers().add(node)
     publisher = await Publisher.open(node, "p")
     first, _ = await member(node, "a"), await member(node, "b", permits=1)
     for number in range(3):
@@ -107,7 +107,7 @@ async def test_a_member_that_is_gone_for_good_is_deleted_alone() -> None:
 async def test_members_on_several_partitions_are_joined() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(TOPIC, 2)
         for number in range(2):
             name = f"{TOPIC}-partition-{number}"
@@ -129,7 +129,7 @@ async def test_members_on_several_partitions_are_joined() -> None:
 async def test_the_reasons_for_blocking_are_reported() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         publisher = await Publisher.open(node, "p")
         slow = await Subscriber.open(node, "slow", permits=1, consumer_name="snail")
         await admin.subscriptions.create(TOPIC, "nobody", InitialPosition.Earliest)
@@ -149,7 +149,7 @@ async def test_the_reasons_for_blocking_are_reported() -> None:
 async def test_a_topic_in_memory_is_administered_as_far_as_it_goes() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         with pytest.raises(TopicNotFound):
             await admin.topics.stats(IN_MEMORY)
         publisher = await Publisher.open(node, "p", topic=IN_MEMORY)
@@ -182,7 +182,7 @@ async def test_a_topic_in_memory_is_administered_as_far_as_it_goes() -> None:
 async def test_what_a_topic_in_memory_drops_is_counted() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         publisher = await Publisher.open(node, "p", topic=IN_MEMORY)
         await Subscriber.open(node, "s", permits=0, topic=IN_MEMORY)
         receipt = await publisher.publish(b"x")

@@ -24,7 +24,7 @@ async def test_what_keeps_each_ledger_is_reported_through_another_broker() -> No
         between = DirectPeers()
         owner = await made.broker("b1", policies=TopicPolicies(retention_minutes=60))
         between.add(owner)
-        admin = between.add(await made.broker("b2")).topics
+        admin = between.add(await made.broker("b2"))
         await (await Publisher.open(owner, "p")).publish(b"x")
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
 
@@ -50,7 +50,7 @@ async def test_what_keeps_each_ledger_is_reported_through_another_broker() -> No
 async def test_space_of_partitions_is_summed() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(PARTITIONED, 2)
         publisher = await Publisher.open(node, "p", topic=f"{PARTITIONED}-partition-1")
         await publisher.publish(b"x")
@@ -64,7 +64,7 @@ async def test_space_of_partitions_is_summed() -> None:
 async def test_the_backlog_and_its_quota_are_reported() -> None:
     async with world() as made:
         node = await made.broker(policies=TopicPolicies(backlog_quota_bytes=100))
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(TOPIC)
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
         publisher = await Publisher.open(node, "p")
@@ -97,7 +97,7 @@ async def test_what_waits_is_listed_cancelled_and_moved_through_another_broker()
         between = DirectPeers()
         owner, other = await made.broker("b1"), await made.broker("b2")
         between.add(owner)
-        admin = between.add(other).topics
+        admin = between.add(other)
         one, two = await scheduled(owner, TOPIC, 1, 2)
 
         first = await admin.schedule.list(TOPIC, page_size=1)
@@ -120,7 +120,7 @@ async def test_what_waits_is_listed_cancelled_and_moved_through_another_broker()
 async def test_schedules_of_partitions_are_listed_one_after_the_other() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(PARTITIONED, 3)
         ids = await scheduled(node, f"{PARTITIONED}-partition-0", 5, 6)
         ids += await scheduled(node, f"{PARTITIONED}-partition-2", 1)
@@ -144,7 +144,7 @@ async def test_schedules_of_partitions_are_listed_one_after_the_other() -> None:
 async def test_a_peeked_message_says_that_it_was_scheduled() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(TOPIC)
         await admin.subscriptions.create(TOPIC, "s")
         (waits,) = await scheduled(node, TOPIC, 1)

@@ -10,7 +10,7 @@ import pytest
 from broker.protocols.kafka.messages import groups
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.topics.expiry import ExpiryScanner
-from broker.service.administration.topics.routed import RoutedTopics
+from broker.service.administration.topics.routed import Topics
 from broker.service.monitoring.inventory import TopicInventory
 from magnetar import ConsumerType, DeadLetterPolicy
 from magnetar.errors import ConnectionFailed, NotFound, TopicNotFound
@@ -135,7 +135,7 @@ async def test_an_interrupted_deletion_accepts_no_message_and_is_finished(site, 
         raise ConnectionFailed("the broker has crashed")
 
     with monkeypatch.context() as patch:
-        patch.setattr(RoutedTopics, "finish_deletion", fail)
+        patch.setattr(Topics, "finish_deletion", fail)
         await site.scan(after_hours=11)
     with pytest.raises(TopicNotFound):
         await site.send("t-partition-1")

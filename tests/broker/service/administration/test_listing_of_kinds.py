@@ -23,7 +23,7 @@ async def test_topics_in_memory_of_every_broker_are_listed() -> None:
     async with world() as made:
         nodes = [await made.broker(name) for name in ("b1", "b2", "b3")]
         directly = DirectPeers()
-        admins = [directly.add(node).topics for node in nodes]
+        admins = [directly.add(node) for node in nodes]
         for node in nodes:
             local = f"of-{node.broker.settings.broker_id}"
             await node.broker.registry.obtain(IN_MEMORY(local))
@@ -47,7 +47,7 @@ async def test_topics_in_memory_of_every_broker_are_listed() -> None:
 async def test_pages_go_over_both_kinds() -> None:
     async with world() as made:
         node = await made.broker("b1")
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         for local in ("a", "b", "c"):
             await node.broker.registry.obtain(IN_MEMORY(local))
             await admin.topics.create(STORED(local))
@@ -75,7 +75,7 @@ async def test_pages_go_over_both_kinds() -> None:
 async def test_a_topic_in_memory_is_listed_while_it_is_there() -> None:
     async with world() as made:
         node = await made.broker("b1")
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         publisher = await Publisher.open(node, topic=IN_MEMORY("x"))
 
         assert (await admin.topics.list(NAMESPACE)).topics == (TopicSummary(IN_MEMORY("x")),)
@@ -97,7 +97,7 @@ class Unreachable(DirectPeers):
 async def test_unreachable_brokers_are_named() -> None:
     async with world() as made:
         nodes = [await made.broker(name) for name in ("b1", "b2")]
-        admin = Unreachable().add(nodes[0]).topics
+        admin = Unreachable().add(nodes[0])
         await admin.topics.create(STORED("a"))
         await nodes[0].broker.registry.obtain(IN_MEMORY("x"))
 

@@ -7,7 +7,8 @@ import random
 import pytest
 
 from broker.protocols.http.console.listing import Listing
-from broker.service.administration.paging import OUTDATED, Columns
+from broker.service.administration.other_brokers import OUTDATED
+from broker.service.administration.paging import Columns
 from broker.service.administration.routing import Silent
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import InvalidArgument

@@ -10,7 +10,7 @@ import pytest
 
 from broker.api.requests import LookupResult, NotServing, Principal
 from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
-from broker.service.administration.topics.routed import RoutedAdministration
+from broker.service.administration.operations import AdministrationApi
 from broker.settings import BrokerLimits
 from magnetar.admin.topic_values import TopicSummary
 from magnetar.enums import InitialPosition
@@ -41,17 +41,17 @@ EARLIEST = InitialPosition.Earliest
 @asynccontextmanager
 async def two_brokers(
     limits: BrokerLimits | None = None,
-) -> AsyncIterator[tuple[list[Node], RoutedAdministration]]:
+) -> AsyncIterator[tuple[list[Node], AdministrationApi]]:
     """With a topic of three partitions, of which the first two hold a message each."""
     async with world() as made:
         between = DirectPeers()
         nodes = [await made.broker(name, limits=limits) for name in ("b1", "b2")]
         administrations = [between.add(node) for node in nodes]
-        await administrations[0].topics.topics.create(TOPIC, 3)
+        await administrations[0].topics.create(TOPIC, 3)
         for number in range(2):
             publisher = await Publisher.open(nodes[number], "p", topic=PARTITIONS[number])
             await publisher.publish(b"%d" % number)
-        yield nodes, administrations[1].topics
+        yield nodes, administrations[1]
 
 
 async def test_a_partitioned_topic_is_one_in_the_list_and_grows() -> None:

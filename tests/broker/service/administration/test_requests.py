@@ -10,7 +10,8 @@ import pytest
 from broker.access.context import current_principal
 from broker.access.rules import Resource
 from broker.api.requests import Principal
-from broker.service.administration.requests import AdministrationApi, AuditEntry
+from broker.service.administration.operations import AdministrationApi, Topics
+from broker.service.administration.requests import AuditEntry
 from broker.settings import AdministrationLimits
 from magnetar import Client
 from magnetar.errors import NotOwner, Unauthorized
@@ -23,7 +24,7 @@ CALLER = Principal("console", "ops")
 
 def request(broker: AdminServed, **options):
     return broker.administration.request(
-        CALLER, "topics.delete", Resource(), **{"audit": None, **options}
+        CALLER, Topics.delete, Resource(), **{"audit": None, **options}
     )
 
 
@@ -62,11 +63,11 @@ async def test_a_local_topic_operation_without_a_principal_is_refused() -> None:
         api = await ended_api(broker)
 
         with pytest.raises(Unauthorized, match="has no principal"):
-            await api.topics.topics.terminate("orders")
+            await api.topics.terminate("orders")
         assert not (await client.admin.topics.stats("orders")).terminated
 
         async with request(broker) as api:
-            await api.topics.topics.terminate("orders")
+            await api.topics.terminate("orders")
         assert (await client.admin.topics.stats("orders")).terminated
 
 

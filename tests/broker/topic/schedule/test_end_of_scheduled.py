@@ -91,7 +91,7 @@ async def test_it_is_deleted_by_force_only() -> None:
 async def test_nor_is_a_partitioned_one() -> None:
     async with world() as made:
         node = await made.broker()
-        admin = DirectPeers().add(node).topics
+        admin = DirectPeers().add(node)
         await admin.topics.create(TOPIC, 2)
         publisher = await Publisher.open(node, "p", topic=f"{TOPIC}-partition-1")
         due_ms = node.clock.wall_ms() + HOUR_MS

@@ -14,6 +14,7 @@ from broker.features.queues.routing.values import Binding, MatchType
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Question, Values, url
 from broker.protocols.http.console.pages.topology_drawing import drawing_of
+from broker.service.administration import operations as ops
 from broker.service.administration.paging import Key
 from broker.service.administration.queues.exchanges import binding_info, routing_resource
 from magnetar.admin.codec import table_of
@@ -127,6 +128,6 @@ async def _unbind(call: Call) -> Done:
 
 PAGES: Final = ()
 ACTIONS: Final = (
-    Action("bind", "exchanges.bind", _bind, resource=on_exchange),
-    Action("unbind", "exchanges.bind", _unbind, ask=_ask_to_unbind, resource=on_exchange),
+    Action("bind", ops.Exchanges.bind, _bind, resource=on_exchange),
+    Action("unbind", ops.Exchanges.unbind, _unbind, ask=_ask_to_unbind, resource=on_exchange),
 )

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from broker.protocols.http.console.charts import MINUTES, charts_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.service.administration import operations as ops
 from broker.service.administration.cluster.view import ClusterHistory
 from broker.service.administration.diagnosis.operations import gaps_in
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
@@ -47,7 +48,11 @@ class BookieRow(NamedTuple):
 
 
 async def _history(call: Call) -> ClusterHistory | None:
-    return await call.administration.cluster.history() if await call.may("cluster.state") else None
+    return (
+        await call.administration.cluster.history()
+        if await call.may(ops.ClusterView.history)
+        else None
+    )
 
 
 async def _overview(call: Call) -> Values:
@@ -98,7 +103,7 @@ async def _server_summary(
     call: Call, servers: Servers | None, history: ClusterHistory | None
 ) -> Values | None:
     """Return the overview's servers. Those with a problem come first, because a list may be cut."""
-    if not await call.may("cluster.get"):
+    if not await call.may(ops.ANY_ROLE):
         return None
     metadata_url = call.broker.settings.metadata_url
     is_zookeeper = metadata_url.startswith((ZOOKEEPER_PREFIX, ZOOKEEPER_TLS_PREFIX))
@@ -107,7 +112,7 @@ async def _server_summary(
         "brokers": sorted(_broker_rows(call, history), key=lambda row: row.state == "up"),
         "bookies": sorted(bookies, key=lambda row: row.state == "writable"),
         "metadata_kind": "ZooKeeper" if is_zookeeper else "Embedded store",
-        "metadata_url": metadata_url if await call.may("cluster.state") else None,
+        "metadata_url": metadata_url if await call.may(ops.ClusterView.history) else None,
         "metadata_responds": servers is not None,
     }
 
@@ -150,7 +155,7 @@ async def _servers(call: Call) -> Values:
     )
     brokers = _broker_rows(call, history)
     bookies = _bookie_rows(servers)
-    offloading, shows_store = call.broker.parts.offloading, await call.may("cluster.state")
+    offloading, shows_store = call.broker.parts.offloading, await call.may(ops.ClusterView.history)
     backups = call.administration.backups
     by_state = {"name": lambda one: one.name, "state": lambda one: one.state}
     return {
@@ -160,7 +165,7 @@ async def _servers(call: Call) -> Values:
         ),
         "ledgers": servers.ledgers,
         "store": offloading.store.objects.location if offloading and shows_store else "",
-        "backups": await backups.status() if await call.may("backups.list") else None,
+        "backups": await backups.status() if await call.may(ops.Backups.status) else None,
         "can_back_up": backups.has_store,
     }
 
@@ -203,7 +208,7 @@ def _to_peer(peer: str, links: tuple[ReplicationStats, ...]) -> ReplicationStats
 
 async def _ask_to_drain(call: Call) -> Question:
     name = call.text("broker")
-    load = await call.administration.balancer.peer(name).load()
+    load = await call.administration.members.load(name)
     return Question(
         f"Drain {name}?",
         f"Its {counted(load.topics, 'topic')} move to other brokers, and their clients reconnect."
@@ -214,13 +219,13 @@ async def _ask_to_drain(call: Call) -> Question:
 
 async def _drain(call: Call) -> Done:
     name = call.text("broker")
-    left = await call.administration.balancer.peer(name).drain(True)
+    left = await call.administration.members.drain(name)
     return Done(url("servers"), f"{name} is draining, with {counted(left, 'topic')} left.")
 
 
 async def _resume(call: Call) -> Done:
     name = call.text("broker")
-    await call.administration.balancer.peer(name).drain(False)
+    await call.administration.members.drain(name, resume=True)
     return Done(url("servers"), f"{name} takes topics again.")
 
 
@@ -235,13 +240,13 @@ async def _cancel_backup(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("", "cluster.diagnose", _overview),
-    Page("servers", "cluster.get", _servers),
-    Page("replication", "cluster.get", _replication),
+    Page("", ops.ClusterView.usage, _overview),
+    Page("servers", ops.ClusterView.servers, _servers),
+    Page("replication", ops.Clusters.list, _replication),
 )
 ACTIONS: Final = (
-    Action("drain-broker", "brokers.drain", _drain, ask=_ask_to_drain),
-    Action("resume-broker", "brokers.drain", _resume),
-    Action("start-backup", "backups.start", _start_backup),
-    Action("cancel-backup", "backups.cancel", _cancel_backup),
+    Action("drain-broker", ops.Members.drain, _drain, ask=_ask_to_drain),
+    Action("resume-broker", ops.Members.drain, _resume),
+    Action("start-backup", ops.Backups.start, _start_backup),
+    Action("cancel-backup", ops.Backups.cancel, _cancel_backup),
 )

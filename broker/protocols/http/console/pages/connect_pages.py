@@ -5,9 +5,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from broker.access.rules import CONSUME, PRODUCE, Resource, namespace_resource
+from broker.access.rules import Resource, namespace_resource
 from broker.protocols.http.console.addresses import outside_addresses, read_published
 from broker.protocols.http.console.page import Action, Call, Page, Values
+from broker.service.administration import operations as ops
 from magnetar.errors import ResourceNotFound
 from magnetar.runtime.network import Address
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
@@ -85,7 +86,7 @@ async def _own_namespaces(call: Call) -> list[str]:
     """Return some of the namespaces that the caller administers, or else has a right in."""
     api, principal = call.administration.tenants, call.principal
     tenants = [principal.tenant] if principal.tenant else await api.list_tenants()
-    own = [one for one in tenants if await call.may("tenants.get", Resource(one))]
+    own = [one for one in tenants if await call.may(ops.Tenants.get_tenant, Resource(one))]
     found: list[str] = []
     for tenant in own[:MAX_SUGGESTED_TENANTS]:
         with suppress(ResourceNotFound):
@@ -104,13 +105,13 @@ async def _best_namespace(call: Call, suggested: list[str]) -> str:
 
 async def _may_run(call: Call, namespace: str) -> bool:
     resource = namespace_resource(namespace)
-    return await call.may(PRODUCE, resource) and await call.may(CONSUME, resource)
+    return await call.may(ops.PUBLISHING, resource) and await call.may(ops.CONSUMING, resource)
 
 
 async def _is_missing(call: Call, namespace: str) -> bool:
     """Return whether a namespace does not exist. Only its administrators are told."""
     resource = namespace_resource(namespace)
-    if await call.may("namespaces.get", resource):
+    if await call.may(ops.Tenants.get_namespace, resource):
         try:
             await call.administration.tenants.get_namespace(resource.tenant, resource.namespace)
         except ResourceNotFound:
@@ -148,5 +149,5 @@ async def _connect(call: Call) -> Values:
     }
 
 
-PAGES: Final = (Page("connect", "cluster.get", _connect),)
+PAGES: Final = (Page("connect", ops.ANY_ROLE, _connect),)
 ACTIONS: Final[tuple[Action, ...]] = ()

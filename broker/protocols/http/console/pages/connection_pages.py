@@ -22,8 +22,9 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.tenant_choice import choose_tenant
+from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import COLUMNS, ConnectionFilter
-from broker.service.administration.clients.refusals import LIST_REFUSALS, is_visit
+from broker.service.administration.clients.refusals import is_visit
 from broker.service.administration.other_brokers import BRIEF_TIMEOUT_S
 from broker.topic.state.deduplication import AUTOMATIC_PREFIX
 from magnetar.admin.connection_values import ConnectionInfo
@@ -33,7 +34,6 @@ from magnetar.admin.values import Refusal
 from magnetar.errors import ResourceNotFound
 from metadata.brokers import AMQP, GRPC, ROCKETMQ
 
-LIST: Final = "connections.list"
 REFUSALS_PER_PAGE: Final = 10
 
 
@@ -85,7 +85,7 @@ async def refusal_listing(
     call: Call, tenant: str, is_wanted: Callable[[Refusal], bool]
 ) -> Listing[Refusal]:
     """List the latest refusals that concern a tenant, or all."""
-    await call.broker.permit(call.principal, LIST_REFUSALS, Resource(tenant))
+    await call.permit(ops.Access.known_refusals, Resource(tenant))
     found, unanswered = await call.administration.access.known_refusals(tenant, BRIEF_TIMEOUT_S)
     columns = {
         "user": attrgetter("user"),
@@ -101,7 +101,7 @@ async def refusal_listing(
 
 async def _connections(call: Call) -> Values:
     scope = await choose_tenant(
-        call, LIST, call.text("topic").rpartition("://")[2].partition("/")[0]
+        call, ops.ClientConnections.list, call.text("topic").rpartition("://")[2].partition("/")[0]
     )
     wanted = ConnectionFilter(scope.tenant, *map(call.text, ("user", "protocol", "topic")))
 
@@ -118,7 +118,7 @@ async def _connections(call: Call) -> Values:
 
 
 async def _connection(call: Call) -> Values:
-    scope = await choose_tenant(call, LIST)
+    scope = await choose_tenant(call, ops.ClientConnections.get)
     is_open = scope.tenant and not call.resource.tenant
     for tenant in scope.choices if is_open else [scope.tenant]:
         with suppress(ResourceNotFound):
@@ -145,13 +145,13 @@ async def _close(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("connections", "cluster.get", _connections, TENANT, is_scope_optional=True),
-    Page("connection", "cluster.get", _connection, TENANT, is_scope_optional=True),
+    Page("connections", ops.ANY_ROLE, _connections, TENANT, is_scope_optional=True),
+    Page("connection", ops.ANY_ROLE, _connection, TENANT, is_scope_optional=True),
 )
 ACTIONS: Final = (
     Action(
         "close-connection",
-        "connections.close",
+        ops.ClientConnections.close,
         _close,
         TENANT,
         _ask_to_close,

@@ -21,6 +21,7 @@ from broker.protocols.http.console.pages.reason_groups import ESCAPE, grouped
 from broker.protocols.http.console.pages.topic_pages import topic_listing
 from broker.selector import MessageFilter, parse_filter
 from broker.selector.like import LikePattern
+from broker.service.administration import operations as ops
 from broker.service.administration.limits import PEEK_MESSAGES_MAX
 from broker.service.doctor.findings import counted, short_name
 from magnetar import dead_letter
@@ -58,7 +59,7 @@ async def _topics(call: Call) -> Values:
 
 async def _oldest(call: Call) -> tuple[list[Letter], int]:
     """Return the oldest dead letters that wait for a redrive, and the number of all that wait."""
-    subscriptions = call.administration.topics.subscriptions
+    subscriptions = call.administration.subscriptions
     total = (await subscriptions.stats(call.topic, REDRIVE)).backlog_messages
     letters: list[Letter] = []
     last: dict[int, MessageId] = {}
@@ -89,7 +90,7 @@ async def _dead_letters(call: Call) -> Values:
             "reasons": Listing("reasons", reasons, call.query, by_count, "-count", PAGE_ROWS),
             "letters": Listing("letters", letters, call.query, by_time, "time", 2 * PAGE_ROWS),
         }
-    stats = await call.administration.topics.topics.stats(call.topic)
+    stats = await call.administration.topics.stats(call.topic)
     targets = {one.dead_letter_topic for one in stats.subscriptions}
     usage = await call.administration.cluster.usage()
     topics = (one for one in usage.topics if one.name in targets and one.dead_letters)
@@ -140,7 +141,7 @@ async def _ask_to_redrive(call: Call) -> Question:
 
 async def _redrive(call: Call) -> Done:
     request = RedriveRequest(call.topic, REDRIVE, "", _filter(call), MAX_REDRIVEN, STALL_TIMEOUT_S)
-    done = await call.broker.redrive_everywhere(call.principal, request)
+    done = await call.administration.dead_letters.redrive(request)
     notice = f"Redrove {counted(done.moved, 'dead letter')}."
     if done.refused or done.without_target:
         reason = done.problem or "they name no original topic; use `magnetar dlq redrive --to`"
@@ -149,9 +150,11 @@ async def _redrive(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("dead-letter-topics", "cluster.diagnose", _topics),
-    Page("dead-letters", "subscriptions.peek", _dead_letters, TOPIC, subscription=REDRIVE),
+    Page("dead-letter-topics", ops.ClusterView.usage, _topics),
+    Page("dead-letters", ops.Subscriptions.peek, _dead_letters, TOPIC, subscription=REDRIVE),
 )
 ACTIONS: Final = (
-    Action("redrive", "topics.redrive", _redrive, TOPIC, _ask_to_redrive, subscription=REDRIVE),
+    Action(
+        "redrive", ops.DeadLetters.redrive, _redrive, TOPIC, _ask_to_redrive, subscription=REDRIVE
+    ),
 )

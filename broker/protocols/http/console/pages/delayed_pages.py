@@ -16,6 +16,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.topic_pages import topic_listing
+from broker.service.administration import operations as ops
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.errors import InvalidArgument, MessageNotFound
 from magnetar.scheduled_id import ScheduledId
@@ -35,7 +36,7 @@ async def _topics(call: Call) -> Values:
 
 
 async def _delayed(call: Call) -> Values:
-    schedule, now_ms = call.administration.topics.schedule, call.broker.clock.wall_ms()
+    schedule, now_ms = call.administration.schedule, call.broker.clock.wall_ms()
     found = await schedule.list(
         call.topic,
         from_ms=formats.parse_time(call.text("after"), now_ms, ahead=True),
@@ -56,7 +57,7 @@ async def _ask_to_cancel(call: Call) -> Question:
 
 async def _cancel(call: Call) -> Done:
     scheduled_id = ScheduledId.parse(call.text("id"))
-    outcome = await call.administration.topics.schedule.cancel(call.topic, scheduled_id)
+    outcome = await call.administration.schedule.cancel(call.topic, scheduled_id)
     if outcome is not ScheduleOutcome.CANCELLED:
         raise MessageNotFound(f"nothing was cancelled: {_TOO_LATE[outcome]}")
     return Done(url("delayed", topic=call.topic), f"Cancelled {scheduled_id}.")
@@ -80,7 +81,7 @@ async def _move(call: Call) -> Done:
     due_ms = formats.parse_time(call.text("due"), call.broker.clock.wall_ms(), ahead=True)
     if not due_ms:
         raise InvalidArgument("enter the new delivery time, such as 2h or 2036-01-31 09:30")
-    outcome = await call.administration.topics.schedule.move(call.topic, scheduled_id, due_ms)
+    outcome = await call.administration.schedule.move(call.topic, scheduled_id, due_ms)
     if outcome is not ScheduleOutcome.MOVED:
         raise MessageNotFound(f"nothing was moved: {_TOO_LATE[outcome]}")
     notice = f"Moved {scheduled_id} to {formats.time(due_ms)}."
@@ -90,10 +91,10 @@ async def _move(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("delayed-topics", "cluster.diagnose", _topics),
-    Page("delayed", "schedule.list", _delayed, TOPIC),
+    Page("delayed-topics", ops.ClusterView.usage, _topics),
+    Page("delayed", ops.Schedule.list, _delayed, TOPIC),
 )
 ACTIONS: Final = (
-    Action("cancel-delayed", "schedule.cancel", _cancel, TOPIC, _ask_to_cancel),
-    Action("move-delayed", "schedule.move", _move, TOPIC, ask_if_due_is_past),
+    Action("cancel-delayed", ops.Schedule.cancel, _cancel, TOPIC, _ask_to_cancel),
+    Action("move-delayed", ops.Schedule.move, _move, TOPIC, ask_if_due_is_past),
 )

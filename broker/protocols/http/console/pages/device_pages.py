@@ -19,7 +19,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages.connection_pages import refusal_listing
 from broker.protocols.http.console.payloads import FORMATS
-from broker.service.administration.clients.refusals import LIST_REFUSALS
+from broker.service.administration import operations as ops
 from broker.service.administration.devices.local import DEVICES, SUBSCRIPTIONS
 from broker.service.doctor import device_rules
 from broker.service.doctor.findings import counted, short_name
@@ -57,7 +57,7 @@ async def _device(call: Call) -> Values:
     if len(topics) > 1:
         return values
     resource = Resource.named(topic=topics[0])
-    await call.broker.permit(call.principal, "devices.get", resource)
+    await call.permit(ops.Devices.get, resource)
 
     async def fetch(page: PageRequest) -> tuple[Sequence[DeviceSubscription], PageInfo]:
         found = await call.administration.devices.get(_name(call), topic=topics[0], page=page)
@@ -71,7 +71,7 @@ async def _device(call: Call) -> Values:
     return values | {
         "subscriptions": subscriptions,
         "findings": [*device_rules.of_device(values["device"], call.broker.clock.wall_ms())],
-        "may_close": await call.may("devices.close", resource),
+        "may_close": await call.may(ops.Devices.disconnect, resource),
         "refusals": await _refusals(call, values["device"].summary, resource.tenant),
     }
 
@@ -82,7 +82,7 @@ async def _refusals(call: Call, device: DeviceSummary, tenant: str) -> Listing[R
     def is_own(one: Refusal) -> bool:
         return (one.protocol, one.user, one.resource) == (MQTT, device.user, device.topic)
 
-    may_list = await call.may(LIST_REFUSALS, Resource(tenant))
+    may_list = await call.may(ops.Access.refusals, Resource(tenant))
     return await refusal_listing(call, tenant, is_own) if may_list else None
 
 
@@ -182,12 +182,12 @@ async def _delete_retained(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("devices", "devices.list", _devices),
-    Page("device", "devices.get", _device, ("namespace", "topic"), is_scope_optional=True),
-    Page("retained", "retained.read", _retained, TOPIC),
+    Page("devices", ops.Devices.list, _devices),
+    Page("device", ops.Devices.get, _device, ("namespace", "topic"), is_scope_optional=True),
+    Page("retained", ops.Devices.list_retained, _retained, TOPIC),
 )
 ACTIONS: Final = (
-    Action("disconnect-device", "devices.close", _disconnect, TOPIC, _ask_to_disconnect),
-    Action("end-session", "devices.close", _end_session, TOPIC, _ask_to_end),
-    Action("delete-retained", "retained.delete", _delete_retained, TOPIC, _ask_to_delete),
+    Action("disconnect-device", ops.Devices.disconnect, _disconnect, TOPIC, _ask_to_disconnect),
+    Action("end-session", ops.Devices.end_session, _end_session, TOPIC, _ask_to_end),
+    Action("delete-retained", ops.Devices.delete_retained, _delete_retained, TOPIC, _ask_to_delete),
 )

@@ -6,6 +6,7 @@ from typing import Final
 
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import Action, Call, Page, Values
+from broker.service.administration import operations as ops
 from broker.service.administration.cluster.events import COLUMNS, NEWEST_FIRST
 from broker.service.administration.paging import Rows
 from magnetar.admin.event_values import ClusterEvent
@@ -20,5 +21,5 @@ async def _events(call: Call) -> Values:
     return {"events": await Listing.fetched("events", fetch, call.query, COLUMNS, NEWEST_FIRST)}
 
 
-PAGES: Final = (Page("events", "cluster.state", _events),)
+PAGES: Final = (Page("events", ops.EventListing.list, _events),)
 ACTIONS: Final[tuple[Action, ...]] = ()

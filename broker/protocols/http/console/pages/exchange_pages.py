@@ -9,7 +9,7 @@ from itertools import chain, takewhile
 from operator import attrgetter, eq
 from typing import Final, NamedTuple
 
-from broker.access.rules import PRODUCE, Resource
+from broker.access.rules import Resource
 from broker.features.queues.requests import exchange_resource, publish_resource
 from broker.features.queues.routing.topology import BUILT_IN, Topology
 from broker.features.queues.routing.values import DELAYED_TYPE, Binding, Exchange, MatchType
@@ -25,6 +25,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.bindings import binding_values, on_exchange
+from broker.service.administration import operations as ops
 from broker.service.administration.paging import Key
 from broker.service.administration.queues.exchanges import exchange_info, route_in, routing_resource
 from broker.service.doctor.findings import counted
@@ -124,10 +125,11 @@ async def _exchange(call: Call) -> Values:
     resource, now_ms = exchange_resource(call.namespace, name), call.broker.clock.wall_ms()
     target = resource if name else publish_resource(call.namespace, None)
     may = {
-        "may_bind": bool(name) and await call.may("exchanges.bind", resource),
-        "may_count": await call.may("exchanges.bind", resource),
-        "may_publish": await call.may(PRODUCE, target),
-        "may_delete": name not in BUILT_IN and await call.may("exchanges.delete", resource),
+        "may_bind": bool(name) and await call.may(ops.Exchanges.bind, resource),
+        "may_count": await call.may(ops.Exchanges.bind, resource),
+        "may_publish": await call.may(ops.PUBLISHING, target),
+        "may_delete": name not in BUILT_IN
+        and await call.may(ops.Exchanges.delete_exchange, resource),
     }
     unroutable = await lists.unroutable(call.namespace)
     own = next((one for one in unroutable.exchanges if one.exchange == name), None)
@@ -209,17 +211,21 @@ async def _publish(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("exchanges", "queues.list", _exchanges, NAMESPACE, is_scope_optional=True),
-    Page("exchange", "exchanges.list", _exchange, NAMESPACE),
+    Page("exchanges", ops.QueueLists.page, _exchanges, NAMESPACE, is_scope_optional=True),
+    Page("exchange", ops.QueueLists.topology, _exchange, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("create-exchange", "exchanges.declare", _create, resource=on_exchange),
+    Action("create-exchange", ops.Exchanges.create_exchange, _create, resource=on_exchange),
     Action(
-        "delete-exchange", "exchanges.delete", _delete, ask=_ask_to_delete, resource=on_exchange
+        "delete-exchange",
+        ops.Exchanges.delete_exchange,
+        _delete,
+        ask=_ask_to_delete,
+        resource=on_exchange,
     ),
     Action(
         "publish-to-exchange",
-        PRODUCE,
+        ops.Exchanges.publish,
         _publish,
         private_fields=("payload", "headers"),
         resource=_on_publish,

@@ -23,6 +23,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages import topic_charts
+from broker.service.administration import operations as ops
 from broker.service.administration.groups.listing import COLUMNS
 from broker.service.administration.groups.values import OFFSET, SHIFT, TIME, ResetTarget
 from broker.service.doctor import group_rules
@@ -62,7 +63,7 @@ async def _findings(call: Call, group: GroupDetails) -> list[Finding]:
     topics = []
     for topic in group_rules.lagging_topics(group, now_ms)[:DIAGNOSED_TOPICS]:
         with suppress(MagnetarError):  # the table of partitions shows what has failed
-            topics.append(await api.topics.topics.stats(f"{group.namespace}/{topic}"))
+            topics.append(await api.topics.stats(f"{group.namespace}/{topic}"))
     subject = Subject(group_rules.KIND, group.namespace, group.name)
     return [one for one in api.diagnosis.of_topics(topics) if one.subject == subject]
 
@@ -182,11 +183,13 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("groups", "groups.list", _groups),
-    Page("group", "groups.get", _group, NAMESPACE, is_group=True),
-    Page("group-reset", "groups.reset", _preview, NAMESPACE, is_group=True),
+    Page("groups", ops.GroupListing.list, _groups),
+    Page("group", ops.ConsumerGroups.get, _group, NAMESPACE, is_group=True),
+    Page("group-reset", ops.ConsumerGroups.preview_reset, _preview, NAMESPACE, is_group=True),
 )
 ACTIONS: Final = (
-    Action("reset-group", "groups.reset", _reset, NAMESPACE, is_group=True),
-    Action("delete-group", "groups.delete", _delete, NAMESPACE, _ask_to_delete, is_group=True),
+    Action("reset-group", ops.ConsumerGroups.reset, _reset, NAMESPACE, is_group=True),
+    Action(
+        "delete-group", ops.ConsumerGroups.delete, _delete, NAMESPACE, _ask_to_delete, is_group=True
+    ),
 )

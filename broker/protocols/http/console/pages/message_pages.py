@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.access.rules import PRODUCE, SEARCH
+from broker.access.rules import PRODUCE
 from broker.protocols.http.console.formats import parse_time
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
@@ -20,6 +20,7 @@ from broker.protocols.http.console.page import (
 from broker.protocols.http.console.pages.delayed_pages import ask_if_due_is_past
 from broker.protocols.http.console.payloads import FORMATS
 from broker.schemas.encoding import encode_text
+from broker.service.administration import operations as ops
 from broker.service.administration.search.values import SearchQuery
 from broker.service.gateway.values import PublishRequest
 from magnetar.abridge import quoted
@@ -67,7 +68,7 @@ async def _messages(call: Call) -> Values:
 
 async def _backlog(call: Call) -> Values:
     """Show the oldest messages of a subscription, or of the slowest member of a broadcast group."""
-    subscriptions, name = call.administration.topics.subscriptions, call.resource.subscription
+    subscriptions, name = call.administration.subscriptions, call.resource.subscription
     stats, member = await subscriptions.stats(call.topic, name), ""
     if stats.members:
         stats = max(stats.members, key=lambda one: one.backlog_messages)
@@ -140,7 +141,7 @@ def _properties(text: str) -> dict[str, str]:
 
 
 async def _publish(call: Call) -> Done:
-    await call.administration.topics.topics.stats(call.topic)  # a producer would create the topic
+    await call.administration.topics.stats(call.topic)  # a producer would create the topic
     history = await call.broker.schemas.history(TopicName.parse(call.topic))
     payload, schema = encode_text(history, call.form.get("payload", "").replace("\r\n", "\n"))
     message = OutgoingMessage(
@@ -153,22 +154,22 @@ async def _publish(call: Call) -> Done:
     async with call.gateway.request(call.principal, PRODUCE, call.topic) as request:
         message_id = (await request.publish(PublishRequest([message], schema=schema)))[0].message_id
     page = url("publish", topic=call.topic)
-    if await call.may("messages.trace"):
+    if await call.may(ops.RoutedTrace.of):
         page = url("trace", topic=call.topic, id=message_id)
     return Done(page, f"Published the message {message_id}.")
 
 
 PAGES: Final = (
-    Page("messages", SEARCH, _messages, TOPIC),
-    Page("search", SEARCH, _search, TOPIC),
-    Page("backlog", "subscriptions.peek", _backlog, SUBSCRIPTION),
-    Page("trace", "messages.trace", _trace, TOPIC),
-    Page("publish", PRODUCE, _publish_form, TOPIC),
+    Page("messages", ops.TopicSearch.newest, _messages, TOPIC),
+    Page("search", ops.TopicSearch.page, _search, TOPIC),
+    Page("backlog", ops.Subscriptions.peek, _backlog, SUBSCRIPTION),
+    Page("trace", ops.RoutedTrace.of, _trace, TOPIC),
+    Page("publish", ops.PUBLISHING, _publish_form, TOPIC),
 )
 ACTIONS: Final = (
     Action(
         "publish",
-        PRODUCE,
+        ops.Exchanges.publish,
         _publish,
         TOPIC,
         ask_if_due_is_past,

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from broker.access.rules import PROTECTED_POLICIES, SET_LIMITS, Resource
 from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
+from broker.service.administration import operations as ops
 from broker.service.administration.resources import policy_plans
 from broker.service.doctor.findings import counted
 from magnetar.admin.policy_text import format_policy_value
@@ -60,7 +61,7 @@ async def _effective(call: Call) -> dict[str, EffectivePolicy]:
 async def _policies(call: Call) -> Values:
     level, effective = _level(call), await _effective(call)
     protected: frozenset[str] = frozenset()
-    if not await call.may(SET_LIMITS, Resource()):
+    if not await call.may(ops.Operation(SET_LIMITS), Resource()):
         protected = PROTECTED_POLICIES
     wanted, rows = call.text("filter").casefold(), []
     for setting in SETTINGS:
@@ -134,7 +135,7 @@ async def _ask_if_destructive(call: Call) -> Question | None:
             f" still needs. {_INCOMPLETE}"
         )
     elif call.topic and topics:
-        stats = await call.administration.topics.topics.stats(call.topic)
+        stats = await call.administration.topics.stats(call.topic)
         stored = counted(stats.messages, "stored message")
         text = f"Up to {stored} can be deleted at once, but none that a subscription still needs."
     else:
@@ -160,9 +161,16 @@ async def _save(call: Call) -> Done:
     return Done(page, f"Saved {', '.join(changes)}.")
 
 
-PAGES: Final = (Page("policies", "policies.get", _policies, SCOPE, is_scope_optional=True),)
+PAGES: Final = (
+    Page("policies", ops.Policies.of_namespace, _policies, SCOPE, is_scope_optional=True),
+)
 ACTIONS: Final = (
     Action(
-        "set-policies", "policies.set", _save, SCOPE, _ask_if_destructive, is_scope_optional=True
+        "set-policies",
+        ops.Tenants.change_namespace_policies,
+        _save,
+        SCOPE,
+        _ask_if_destructive,
+        is_scope_optional=True,
     ),
 )

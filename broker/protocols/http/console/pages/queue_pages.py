@@ -9,7 +9,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from broker.access.rules import CONSUME, PRODUCE, SEARCH, STATS, Resource
+from broker.access.rules import Resource
 from broker.features.queues.requests import publish_resource, queue_resource
 from broker.features.queues.routing.table import decode_table
 from broker.features.queues.routing.topology import Topology
@@ -27,6 +27,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.bindings import binding_values
+from broker.service.administration import operations as ops
 from broker.service.administration.queues.exchanges import route_in, routing_resource
 from broker.service.administration.queues.lists import QUEUE_COLUMNS
 from broker.service.doctor.findings import counted
@@ -65,13 +66,15 @@ async def _queue(call: Call) -> Values:
     values = {
         "stats": stats,
         **await topic_charts.of_queue(call, stats.queue.topic),
-        "findings": await _findings(call, stats) if await call.may(STATS, topic) else [],
-        "may_search": await call.may(SEARCH, topic),
-        "may_peek": await call.may("subscriptions.peek", replace(topic, subscription=SUBSCRIPTION)),
-        "may_publish": await call.may(PRODUCE, publish_resource(call.namespace, name)),
-        "may_bind": is_shared and await call.may(CONSUME, resource),
-        "may_purge": is_shared and await call.may("queues.purge", resource),
-        "may_delete": is_shared and await call.may("queues.delete", resource),
+        "findings": await _findings(call, stats) if await call.may(ops.Topics.stats, topic) else [],
+        "may_search": await call.may(ops.TopicSearch.page, topic),
+        "may_peek": await call.may(
+            ops.Subscriptions.peek, replace(topic, subscription=SUBSCRIPTION)
+        ),
+        "may_publish": await call.may(ops.PUBLISHING, publish_resource(call.namespace, name)),
+        "may_bind": is_shared and await call.may(ops.CONSUMING, resource),
+        "may_purge": is_shared and await call.may(ops.Exchanges.purge, resource),
+        "may_delete": is_shared and await call.may(ops.Exchanges.delete_queue, resource),
     }
     topology = await call.broker.exchanges.topology(call.principal, call.namespace)
     queue = topology.queue(name)
@@ -185,11 +188,13 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("queues", "queues.list", _queues, NAMESPACE, is_scope_optional=True),
-    Page("queue", "exchanges.list", _queue, NAMESPACE),
+    Page("queues", ops.QueueLists.namespaces, _queues, NAMESPACE, is_scope_optional=True),
+    Page("queue", ops.QueueLists.topology, _queue, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("create-queue", "queues.declare", _create, resource=_on_queue),
-    Action("purge-queue", "queues.purge", _purge, ask=_ask_to_purge, resource=_on_queue),
-    Action("delete-queue", "queues.delete", _delete, ask=_ask_to_delete, resource=_on_queue),
+    Action("create-queue", ops.Exchanges.create_queue, _create, resource=_on_queue),
+    Action("purge-queue", ops.Exchanges.purge, _purge, ask=_ask_to_purge, resource=_on_queue),
+    Action(
+        "delete-queue", ops.Exchanges.delete_queue, _delete, ask=_ask_to_delete, resource=_on_queue
+    ),
 )

@@ -20,6 +20,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.service.administration import operations as ops
 from broker.service.administration.queues.exchanges import policies_in
 from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted
@@ -106,8 +107,8 @@ async def _delete(call: Call) -> Done:
     return Done(url(PAGE, namespace=call.namespace), f"Deleted the policy {name}.")
 
 
-PAGES: Final = (Page(PAGE, "exchanges.list", _policies, NAMESPACE),)
+PAGES: Final = (Page(PAGE, ops.Exchanges.exchanges, _policies, NAMESPACE),)
 ACTIONS: Final = (
-    Action("set-queue-policy", "policies.set", _set, NAMESPACE, _ask_to_set),
-    Action("delete-queue-policy", "policies.set", _delete, NAMESPACE, _ask_to_delete),
+    Action("set-queue-policy", ops.Exchanges.set_policy, _set, NAMESPACE, _ask_to_set),
+    Action("delete-queue-policy", ops.Exchanges.delete_policy, _delete, NAMESPACE, _ask_to_delete),
 )

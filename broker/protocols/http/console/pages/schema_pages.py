@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.access.rules import FIND_SCHEMA, GET_SCHEMA, UPLOAD_SCHEMA
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -19,6 +18,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.schemas.differences import changed_fields
 from broker.schemas.files import SchemaFile, root_message
+from broker.service.administration import operations as ops
 from broker.service.administration.paging import Rows
 from broker.service.administration.schemas.operations import SHOWN_COLUMNS, Named
 from magnetar.admin.pages import PageRequest
@@ -36,7 +36,7 @@ MAX_NUMBER: Final = 2**62
 
 async def _schemas(call: Call) -> Values:
     async def fetch(page: PageRequest) -> Rows[SchemaSubject]:
-        schemas = call.administration.schema_lists
+        schemas = call.administration.schemas
         found = await schemas.list(call.text("tenant"), call.text("namespace"), page)
         return Rows(found.subjects, found.page)
 
@@ -48,7 +48,7 @@ def _number(call: Call, name: str) -> int | None:
 
 
 async def _history(call: Call, named: Named) -> Values:
-    schemas = call.administration.schema_lists
+    schemas = call.administration.schemas
     versions = await schemas.versions(named)
     columns = {"type": lambda one: one.stored.schema.type, "version": lambda one: one.number}
     values: Values = {
@@ -77,7 +77,7 @@ async def _history(call: Call, named: Named) -> Values:
 
 async def _of_topic(call: Call) -> Values:
     keys = Named.of("", call.namespace, f"{TopicName.parse(call.topic).local}-key")
-    has_keys = bool((await call.administration.schema_lists.versions(keys)).every)
+    has_keys = bool((await call.administration.schemas.versions(keys)).every)
     named = keys if call.text("of") == "keys" else Named.of(call.topic)
     return await _history(call, named) | {"has_keys": has_keys}
 
@@ -91,7 +91,7 @@ async def _of_subject(call: Call) -> Values:
 async def _given(call: Call) -> SchemaInfo:
     schema = SchemaInfo(call.text("type"), call.form.get("definition", ""))
     file = SchemaFile(schema, call.text("message"))
-    return await call.administration.schema_lists.schema_in(TopicName.parse(call.topic), file)
+    return await call.administration.schemas.schema_in(TopicName.parse(call.topic), file)
 
 
 async def _verdict(call: Call) -> tuple[bool, str]:
@@ -118,21 +118,23 @@ async def _ask_to_upload(call: Call) -> Question | None:
 
 
 async def _upload(call: Call) -> Done:
-    found = await call.broker.schemas.register(TopicName.parse(call.topic), await _given(call))
+    found = await call.administration.schemas.upload(
+        TopicName.parse(call.topic), await _given(call)
+    )
     page = url("schema", topic=call.topic, version=found.version)
     return Done(page, f"The topic has this schema as version {found.version}.")
 
 
 PAGES: Final = (
-    Page("schemas", FIND_SCHEMA, _schemas),
-    Page("schema", GET_SCHEMA, _of_topic, TOPIC),
-    Page("subject", GET_SCHEMA, _of_subject, NAMESPACE),
+    Page("schemas", ops.Schemas.list, _schemas),
+    Page("schema", ops.Schemas.get, _of_topic, TOPIC),
+    Page("subject", ops.Schemas.get, _of_subject, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("check-schema", "schemas.check", _check, TOPIC, private_fields=("definition",)),
+    Action("check-schema", ops.Schemas.check, _check, TOPIC, private_fields=("definition",)),
     Action(
         "upload-schema",
-        UPLOAD_SCHEMA,
+        ops.Schemas.upload,
         _upload,
         TOPIC,
         _ask_to_upload,

@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from broker.access.rules import STATS
 from broker.api.transactions import id_named_in
 from broker.protocols.http.console.formats import parse_time
 from broker.protocols.http.console.listing import Listing
@@ -23,6 +22,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.topic_pages import consumer_listing
+from broker.service.administration import operations as ops
 from broker.service.administration.subscriptions.backlogs import COLUMNS
 from broker.service.doctor.findings import Code, counted
 from magnetar.admin.backlog_values import SubscriptionBacklog
@@ -34,7 +34,7 @@ from magnetar.errors import InvalidArgument, MagnetarError
 
 
 async def _stats(call: Call) -> SubscriptionStats:
-    subscriptions = call.administration.topics.subscriptions
+    subscriptions = call.administration.subscriptions
     return await subscriptions.stats(call.topic, call.resource.subscription)
 
 
@@ -54,11 +54,12 @@ async def _subscriptions(call: Call) -> Values:
 
 async def _findings(call: Call, stats: SubscriptionStats) -> list[Finding]:
     if not (
-        stats.backlog_messages and await call.may(STATS, replace(call.resource, subscription=""))
+        stats.backlog_messages
+        and await call.may(ops.Topics.stats, replace(call.resource, subscription=""))
     ):
         return []
     api = call.administration
-    found = await api.diagnosis.of_loaded(await api.topics.topics.stats(call.topic))
+    found = await api.diagnosis.of_loaded(await api.topics.stats(call.topic))
     own = (one for one in found if one.subscription == stats.name)
     return [one for one in own if one.code != Code.TRANSACTION_OPEN]  # which has its own banner
 
@@ -71,7 +72,7 @@ async def _subscription(call: Call) -> Values:
         "stats": stats,
         "findings": await _findings(call, stats),
         **await topic_charts.of_subscription(call),
-        "may_peek": await call.may("subscriptions.peek", call.resource),
+        "may_peek": await call.may(ops.Subscriptions.peek, call.resource),
         "skipped": Listing("skipped", stats.skipped_tags, call.query, by_tag, "-messages"),
         "transaction_in": id_named_in,
         "consumers": consumer_listing(call, ((stats.name, one) for one in stats.consumers)),
@@ -95,7 +96,7 @@ def _backlog(stats: SubscriptionStats) -> int:
 async def _effect_of_reset(call: Call, where: Where) -> str:
     """A reset can both discard old messages and repeat newer ones, so it has two numbers."""
     try:
-        found = await call.administration.topics.subscriptions.preview_discard(
+        found = await call.administration.subscriptions.preview_discard(
             call.topic, call.resource.subscription, seek_to=where
         )
     except MagnetarError:  # an older broker cannot count, and a reset may cure a damaged topic
@@ -125,13 +126,13 @@ async def _reset(call: Call) -> Done:
     effect = ""
     with suppress(MagnetarError):
         effect = f" {await _effect_of_reset(call, where)}"
-    await call.administration.topics.subscriptions.seek(call.topic, name, where)
+    await call.administration.subscriptions.seek(call.topic, name, where)
     return Done(_page(call), f"Reset {name}.{effect}")
 
 
 async def _ask_to_skip(call: Call) -> Question:
     wanted, name = call.number("messages"), (await _stats(call)).name
-    topic = await call.administration.topics.topics.stats(call.topic)
+    topic = await call.administration.topics.stats(call.topic)
     skipped = sum(
         min(wanted, one.backlog_messages)
         for part in topic.partitions or (topic,)
@@ -147,7 +148,7 @@ async def _ask_to_skip(call: Call) -> Question:
 
 
 async def _skip(call: Call) -> Done:
-    skipped = await call.administration.topics.subscriptions.skip(
+    skipped = await call.administration.subscriptions.skip(
         call.topic, call.resource.subscription, call.number("messages")
     )
     return Done(_page(call), f"Skipped {counted(skipped, 'message')}.")
@@ -168,16 +169,16 @@ async def _delete(call: Call) -> Done:
     name, lost = call.resource.subscription, ""
     with suppress(MagnetarError):
         lost = f" This discarded {counted(_backlog(await _stats(call)), 'message')}."
-    await call.administration.topics.subscriptions.delete(call.topic, name, force=True)
+    await call.administration.subscriptions.delete(call.topic, name, force=True)
     return Done(url("topic", topic=call.topic), f"Deleted the subscription {name}.{lost}")
 
 
 PAGES: Final = (
-    Page("subscriptions", "cluster.diagnose", _subscriptions),
-    Page("subscription", "subscriptions.stats", _subscription, SUBSCRIPTION),
+    Page("subscriptions", ops.BacklogListing.list, _subscriptions),
+    Page("subscription", ops.Subscriptions.stats, _subscription, SUBSCRIPTION),
 )
 ACTIONS: Final = (
-    Action("reset", "subscriptions.seek", _reset, SUBSCRIPTION, _ask_to_reset),
-    Action("skip", "subscriptions.skip", _skip, SUBSCRIPTION, _ask_to_skip),
-    Action("delete-subscription", "subscriptions.delete", _delete, SUBSCRIPTION, _ask_to_delete),
+    Action("reset", ops.Subscriptions.seek, _reset, SUBSCRIPTION, _ask_to_reset),
+    Action("skip", ops.Subscriptions.skip, _skip, SUBSCRIPTION, _ask_to_skip),
+    Action("delete-subscription", ops.Subscriptions.delete, _delete, SUBSCRIPTION, _ask_to_delete),
 )

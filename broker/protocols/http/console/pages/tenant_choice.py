@@ -7,6 +7,7 @@ from typing import NamedTuple
 from broker.access.rules import Resource
 from broker.api.requests import NotPermitted
 from broker.protocols.http.console.page import Call
+from broker.service.administration import operations as ops
 
 
 class TenantChoice(NamedTuple):
@@ -16,7 +17,7 @@ class TenantChoice(NamedTuple):
     choices: list[str]
 
 
-async def choose_tenant(call: Call, operation: str, likely: str = "") -> TenantChoice:
+async def choose_tenant(call: Call, operation: ops.Declared, likely: str = "") -> TenantChoice:
     """Authorize `operation` for the page's tenant, or else for the widest that the caller has.
 
     `likely` is preferred among several tenants. Raises NotPermitted.
@@ -34,5 +35,5 @@ async def choose_tenant(call: Call, operation: str, likely: str = "") -> TenantC
         )
     if not tenant:
         tenant = likely if choices[0] and likely in choices else choices[0]
-    await call.broker.permit(call.principal, operation, Resource(tenant))
+    await call.permit(operation, Resource(tenant))
     return TenantChoice(tenant, choices)

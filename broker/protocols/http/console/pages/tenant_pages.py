@@ -20,6 +20,7 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.topic_pages import topic_table
+from broker.service.administration import operations as ops
 from broker.service.monitoring.usage import TopicUsage
 from magnetar.admin.values import Permission
 
@@ -66,7 +67,7 @@ def _permissions(call: Call, found: Iterable[Permission]) -> Listing[Permission]
 async def _tenants(call: Call) -> Values:
     usage = await call.administration.cluster.usage()
     names = await call.administration.tenants.list_tenants()
-    own = [name for name in names if await call.may("tenants.get", Resource(name))]
+    own = [name for name in names if await call.may(ops.AdministeredLimits.usage, Resource(name))]
     return {"usage": usage, "groups": await _groups(call, own, usage.topics, 1)}
 
 
@@ -98,7 +99,7 @@ async def _namespace(call: Call) -> Values:
     api, resource = call.administration, call.resource
     await api.tenants.get_namespace(resource.tenant, resource.namespace)
     usage = await api.cluster.usage(f"{call.namespace}/")
-    may_list = await call.may("permissions.list")
+    may_list = await call.may(ops.Permissions.list)
     grants = await api.permissions.list(namespace=call.namespace) if may_list else ()
     return {
         "usage": usage,
@@ -184,17 +185,23 @@ async def _revoke(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("tenants", "cluster.get", _tenants),
-    Page("tenant", "namespaces.list", _tenant, TENANT),
-    Page("namespace", "topics.list", _namespace, NAMESPACE),
+    Page("tenants", ops.ANY_ROLE, _tenants),
+    Page("tenant", ops.Tenants.list_namespaces, _tenant, TENANT),
+    Page("namespace", ops.Topics.list, _namespace, NAMESPACE),
 )
 ACTIONS: Final = (
-    Action("create-tenant", "tenants.create", _create_tenant),
-    Action("delete-tenant", "tenants.delete", _delete_tenant, TENANT, _ask_to_delete),
-    Action("create-namespace", "namespaces.create", _create_namespace, TENANT),
-    Action("delete-namespace", "namespaces.delete", _delete_namespace, NAMESPACE, _ask_to_delete),
-    Action("grant-tenant", "permissions.set", _grant, TENANT),
-    Action("revoke-tenant", "permissions.set", _revoke, TENANT, _ask_to_revoke),
-    Action("grant", "permissions.set", _grant, NAMESPACE),
-    Action("revoke", "permissions.set", _revoke, NAMESPACE, _ask_to_revoke),
+    Action("create-tenant", ops.Tenants.create_tenant, _create_tenant),
+    Action("delete-tenant", ops.Tenants.delete_tenant, _delete_tenant, TENANT, _ask_to_delete),
+    Action("create-namespace", ops.Tenants.create_namespace, _create_namespace, TENANT),
+    Action(
+        "delete-namespace",
+        ops.NamespaceDeletion.delete,
+        _delete_namespace,
+        NAMESPACE,
+        _ask_to_delete,
+    ),
+    Action("grant-tenant", ops.Permissions.grant, _grant, TENANT),
+    Action("revoke-tenant", ops.Permissions.revoke, _revoke, TENANT, _ask_to_revoke),
+    Action("grant", ops.Permissions.grant, _grant, NAMESPACE),
+    Action("revoke", ops.Permissions.revoke, _revoke, NAMESPACE, _ask_to_revoke),
 )

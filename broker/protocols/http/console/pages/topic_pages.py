@@ -9,7 +9,7 @@ from dataclasses import replace
 from itertools import zip_longest
 from typing import Final, NamedTuple
 
-from broker.access.rules import STATS, Resource
+from broker.access.rules import Resource
 from broker.protocols.http.console.charts import stripes_of
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
@@ -25,6 +25,7 @@ from broker.protocols.http.console.page import (
 )
 from broker.protocols.http.console.pages import topic_charts
 from broker.protocols.http.console.pages.connection_pages import producer_listing
+from broker.service.administration import operations as ops
 from broker.service.administration.topics.listing import split_namespace
 from broker.service.administration.topics.placement import ledgers_of
 from broker.service.doctor.findings import counted, short_name
@@ -113,7 +114,7 @@ async def _namespaces_for_new_topics(call: Call) -> list[str]:
     """Return some namespaces in which the caller may create a topic."""
     allowed = []
     async for namespace in in_turns(call.broker.inventory.namespaces()):
-        if await call.may("topics.create", Resource.named(namespace=namespace)):
+        if await call.may(ops.Topics.create, Resource.named(namespace=namespace)):
             allowed.append(namespace)
             if len(allowed) == SUGGESTED_NAMESPACES:
                 break
@@ -130,7 +131,7 @@ async def topic_table(call: Call, topics: Sequence[TopicUsage]) -> Values:
 
 async def _topic(call: Call) -> Values:
     api, query = call.administration, call.query
-    stats = await api.topics.topics.stats(call.topic)
+    stats = await api.topics.stats(call.topic)
     rows = backlog_rows(stats)
     return {
         "stats": stats,
@@ -144,7 +145,9 @@ async def _topic(call: Call) -> Values:
         "own_subscriptions": {
             one.name
             for one in stats.subscriptions
-            if await call.may("subscriptions.stats", replace(call.resource, subscription=one.name))
+            if await call.may(
+                ops.Subscriptions.stats, replace(call.resource, subscription=one.name)
+            )
         },
         "findings": (await api.diagnosis.of_loaded(stats))[:SHORT_PAGE_ROWS],
         "subscriptions": Listing(
@@ -212,7 +215,7 @@ def _backlog_of(stats: TopicStats) -> int:
 
 async def _storage(call: Call) -> Values:
     api = call.administration
-    report = await api.topics.topics.why_space(call.topic)
+    report = await api.topics.why_space(call.topic)
     spaces = ledgers_of(report)
     columns = {
         "use": lambda one: one[1].use,
@@ -250,20 +253,20 @@ def _in_namespace(given: Mapping[str, str]) -> Resource:
 
 
 async def _create(call: Call) -> Done:
-    made = await call.administration.topics.topics.create(
+    made = await call.administration.topics.create(
         f"persistent://{call.namespace}/{call.text('name')}", call.number("partitions", 0)
     )
     return Done(url("topic", topic=made.name), f"Created the topic {short_name(made.name)}.")
 
 
 async def _resize(call: Call) -> Done:
-    topic = await call.administration.topics.topics.resize(call.topic, call.number("partitions", 0))
+    topic = await call.administration.topics.resize(call.topic, call.number("partitions", 0))
     size = counted(topic.partitions, "partition")
     return Done(url("topic", topic=topic.name), f"{short_name(topic.name)} now has {size}.")
 
 
 async def _offload(call: Call) -> Done:
-    await call.administration.topics.topics.offload(call.topic)
+    await call.administration.topics.offload(call.topic)
     return Done(url("topic", topic=call.topic), f"Started to offload {short_name(call.topic)}.")
 
 
@@ -275,7 +278,7 @@ def _stored(stats: TopicStats) -> str:
 
 
 async def _ask_to_delete(call: Call) -> Question:
-    stats = await call.administration.topics.topics.stats(call.topic)
+    stats = await call.administration.topics.stats(call.topic)
     stored = _stored(stats)
     return Question(
         f"Delete {short_name(call.topic)}?",
@@ -286,7 +289,7 @@ async def _ask_to_delete(call: Call) -> Question:
 
 
 async def _delete(call: Call) -> Done:
-    topics, notice = call.administration.topics.topics, f"Deleted {short_name(call.topic)}."
+    topics, notice = call.administration.topics, f"Deleted {short_name(call.topic)}."
     with suppress(MagnetarError):
         notice += f" This discarded {_stored(await topics.stats(call.topic))}."
     await topics.delete(call.topic, force=True)
@@ -294,14 +297,14 @@ async def _delete(call: Call) -> Done:
 
 
 PAGES: Final = (
-    Page("topics", "cluster.diagnose", _topics),
-    Page("topic", STATS, _topic, TOPIC),
-    Page("storage", STATS, _storage, TOPIC),
+    Page("topics", ops.ClusterView.usage, _topics),
+    Page("topic", ops.Topics.stats, _topic, TOPIC),
+    Page("storage", ops.Topics.why_space, _storage, TOPIC),
 )
 ACTIONS: Final = (
-    Action("create-topic", "topics.create", _create, NAMESPACE),
-    Action("create-topic-in", "topics.create", _create, resource=_in_namespace),
-    Action("resize-topic", "topics.resize", _resize, TOPIC),
-    Action("offload-topic", "topics.offload", _offload, TOPIC),
-    Action("delete-topic", "topics.delete", _delete, TOPIC, _ask_to_delete),
+    Action("create-topic", ops.Topics.create, _create, NAMESPACE),
+    Action("create-topic-in", ops.Topics.create, _create, resource=_in_namespace),
+    Action("resize-topic", ops.Topics.resize, _resize, TOPIC),
+    Action("offload-topic", ops.Topics.offload, _offload, TOPIC),
+    Action("delete-topic", ops.Topics.delete, _delete, TOPIC, _ask_to_delete),
 )

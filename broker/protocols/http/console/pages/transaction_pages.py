@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.access.rules import ABORT_TRANSACTION, LIST_TRANSACTIONS, Resource
+from broker.access.rules import Resource
 from broker.protocols.http.console.listing import Listing
 from broker.protocols.http.console.page import (
     NAMESPACE,
@@ -16,6 +16,7 @@ from broker.protocols.http.console.page import (
     Values,
     url,
 )
+from broker.service.administration import operations as ops
 from broker.service.administration.paging import Rows
 from broker.service.administration.transactions.local import COLUMNS, TransactionFilter
 from broker.service.doctor.findings import counted
@@ -34,7 +35,7 @@ async def _transactions(call: Call) -> Values:
     abortable = {
         namespace
         for namespace in {one.namespace for one in listing.rows}
-        if await call.may(ABORT_TRANSACTION, Resource.named(namespace=namespace))
+        if await call.may(ops.Transactions.abort, Resource.named(namespace=namespace))
     }
     scope = wanted.namespace or wanted.tenant
     return {"transactions": listing, "abortable": abortable, "scope": scope}
@@ -65,5 +66,7 @@ async def _abort(call: Call) -> Done:
     return Done(url("transactions"), f"Aborted the transaction {call.text('id')}.")
 
 
-PAGES: Final = (Page("transactions", LIST_TRANSACTIONS, _transactions),)
-ACTIONS: Final = (Action("abort-transaction", ABORT_TRANSACTION, _abort, NAMESPACE, _ask_to_abort),)
+PAGES: Final = (Page("transactions", ops.Transactions.list, _transactions),)
+ACTIONS: Final = (
+    Action("abort-transaction", ops.Transactions.abort, _abort, NAMESPACE, _ask_to_abort),
+)

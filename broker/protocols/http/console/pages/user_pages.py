@@ -20,11 +20,11 @@ from broker.protocols.http.console.page import (
     url,
 )
 from broker.protocols.http.console.pages.connection_pages import (
-    LIST,
     connection_listing,
     refusal_listing,
 )
 from broker.protocols.http.console.pages.tenant_choice import choose_tenant
+from broker.service.administration import operations as ops
 from broker.service.administration.clients.connections import ConnectionFilter
 from broker.service.administration.clients.roles import COLUMNS
 from broker.service.administration.topics.listing import split_namespace
@@ -39,8 +39,6 @@ from magnetar.mqtt_filters import DEFAULT_TOPIC, filter_grant_topic
 from tenants.permissions import ADMIN
 from tenants.roles import split_role, tenant_role
 
-READ: Final = "permissions.list"
-CHANGE: Final = "permissions.set"
 PERMISSIONS_PER_PAGE: Final = 20
 ACL_FIELDS: Final = (
     "principal",
@@ -54,10 +52,10 @@ ACL_FIELDS: Final = (
 
 
 async def _users(call: Call) -> Values:
-    scope = await choose_tenant(call, READ)
+    scope = await choose_tenant(call, ops.Roles.list)
 
     async def fetch(page: PageRequest) -> tuple[Sequence[RoleSummary], PageInfo]:
-        found = await call.administration.access.roles.list(scope.tenant, page)
+        found = await call.administration.roles.list(scope.tenant, page)
         return found.roles, found.page
 
     return {
@@ -71,11 +69,13 @@ async def _user(call: Call) -> Values:
     name, namespace = call.text("name"), call.text("namespace")
     if not name:
         return {"template": "users", **await _users(call)}
-    scope = await choose_tenant(call, READ, split_role(name)[0] or namespace.partition("/")[0])
-    found = await call.administration.access.roles.get(scope.tenant, name)
+    scope = await choose_tenant(
+        call, ops.Roles.get, split_role(name)[0] or namespace.partition("/")[0]
+    )
+    found = await call.administration.roles.get(scope.tenant, name)
     role = found.summary.role
     home, own_name = split_role(role)
-    await call.broker.permit(call.principal, LIST, Resource(scope.tenant))
+    await call.permit(ops.Users.get, Resource(scope.tenant))
 
     def is_own(one: Refusal) -> bool:
         return (one.user or one.role) in (role, f"{home}/{own_name}")
@@ -116,7 +116,7 @@ async def _answer(call: Call, role: str) -> AccessExplanation:
         call.text("group") if action == "consume" else "",
         call.text("client_id") if action in MQTT_ACTIONS else "",
     ).resolved()
-    await call.broker.permit(call.principal, READ, Resource(question.tenant))
+    await call.permit(ops.Access.explain, Resource(question.tenant))
     return await call.administration.access.explain(
         question.tenant, role, question, _groups(call), call.text("host")
     )
@@ -191,7 +191,6 @@ async def _grant(call: Call) -> Done:
             target = {"topic": filter_grant_topic(mqtt_filter, f"{place}/{topic or DEFAULT_TOPIC}")}
         elif topic:
             target = {"topic": f"persistent://{place}/{topic}"}
-    await call.broker.permit(call.principal, CHANGE, resource)
     name = split_role(role)[1]
     await call.administration.permissions.grant(
         role, actions.split(","), subscription_prefix=call.text("prefix"), **target
@@ -238,7 +237,7 @@ def _user_action(
     """Without a tenant, the action is for a user of the cluster, and requires a superuser."""
     return Action(
         name,
-        "users.set",
+        ops.Users.create,
         handler,
         TENANT,
         ask,
@@ -248,17 +247,23 @@ def _user_action(
 
 
 PAGES: Final = (
-    Page("users", "cluster.get", _users, TENANT, is_scope_optional=True),
-    Page("user", "cluster.get", _user, TENANT, is_scope_optional=True),
+    Page("users", ops.Clusters.list, _users, TENANT, is_scope_optional=True),
+    Page("user", ops.ANY_ROLE, _user, TENANT, is_scope_optional=True),
 )
 ACTIONS: Final = (
     _user_action("create-user", _create),
     _user_action("set-password", _set_password),
     _user_action("set-groups", _set_groups),
     _user_action("delete-user", _delete, _ask_to_delete),
-    Action("grant-user", CHANGE, _grant, TENANT, is_scope_optional=True),
-    Action("revoke-administration", CHANGE, _revoke_grant, TENANT, _ask_to_revoke),
-    Action("revoke-grant", CHANGE, _revoke_grant, NAMESPACE, _ask_to_revoke),
-    Action("revoke-patterns", CHANGE, _revoke_patterns, NAMESPACE, _ask_to_revoke),
-    Action("revoke-acl", "acls.set", _revoke_acl, NAMESPACE, _ask_to_revoke),
+    Action("grant-user", ops.Permissions.grant, _grant, TENANT, is_scope_optional=True),
+    Action("revoke-administration", ops.Permissions.revoke, _revoke_grant, TENANT, _ask_to_revoke),
+    Action("revoke-grant", ops.Permissions.revoke, _revoke_grant, NAMESPACE, _ask_to_revoke),
+    Action(
+        "revoke-patterns",
+        ops.PatternPermissions.delete,
+        _revoke_patterns,
+        NAMESPACE,
+        _ask_to_revoke,
+    ),
+    Action("revoke-acl", ops.Acls.delete, _revoke_acl, NAMESPACE, _ask_to_revoke),
 )

@@ -14,7 +14,7 @@ from broker.protocols.http.console.charts import charts_of
 from broker.protocols.http.console.pages.reason_groups import grouped
 from broker.service.administration.cluster.view import ClusterView
 from broker.service.administration.subscriptions import backlogs
-from broker.service.administration.subscriptions.routed import RoutedSubscriptions
+from broker.service.administration.subscriptions.routed import Subscriptions
 from broker.service.monitoring.history import BrokerSample, sum_of_brokers
 from broker.service.monitoring.lags import groups_of
 from broker.topic.lag_meter import LagTotals
@@ -250,7 +250,7 @@ async def test_a_reset_that_cannot_be_counted_has_an_upper_bound(world: World, m
     async def unknown(*_, **__):
         raise NotSupported("an older broker")
 
-    monkeypatch.setattr(RoutedSubscriptions, "preview_discard", unknown)
+    monkeypatch.setattr(Subscriptions, "preview_discard", unknown)
     topic = await world.topic()
     await world.publish(topic, *"abc")
     async with world.visitor("root") as visitor:

@@ -1,0 +1,23 @@
+"""Says which operation a gRPC handler serves."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from broker.service.administration import operations as ops
+
+Handler = TypeVar("Handler", bound=Callable[..., object])
+
+OPERATIONS: Final[dict[str, ops.Operation]] = {}
+"""By the name of the call."""
+
+
+def serves(operation: ops.Declared) -> Callable[[Handler], Handler]:
+    """Authorize and audit a call as `operation`, the method that its handler calls."""
+
+    def register(handler: Handler) -> Handler:
+        OPERATIONS[handler.__name__] = ops.operation_of(operation)
+        return handler
+
+    return register
