@@ -153,7 +153,9 @@ class OffsetRequests:
             principal, CONSUME, namespace.with_group(group).requiring(acl_operation)
         )
         if acl_operation == DELETE:
-            await self._access.check_not_refused(principal, "groups.delete", namespace.with_group(group))
+            await self._access.check_not_refused(
+                principal, "groups.delete", namespace.with_group(group)
+            )
         topic = await self._leaders.open_hidden(_topic(namespace, topic_of(group)))
         return topic.features.open(Groups).open_coordinator()
 

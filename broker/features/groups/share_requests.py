@@ -40,7 +40,7 @@ from tenants.record_cache import RecordCache
 MAX_CACHED_RECORDS: Final = 10_000
 
 _CHANGES: Final = {DELETE: "groups.delete", READ: "groups.reset"}
-"""The admin operation that a request is, by the ACL that it names. A member's requests name none."""
+"""The admin operation that a request is, by the ACL that it names. Members name none."""
 
 
 class SharePosition(NamedTuple):

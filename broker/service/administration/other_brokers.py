@@ -45,7 +45,7 @@ async def ask_each(
         except tolerated as error:
             return str(error)
 
-    by_id = {one.broker_id: one for one in brokers}
+    by_id = {str(one.broker_id): one for one in brokers}
     found = dict(zip(by_id, await asyncio.gather(*map(ask_one, by_id.values())), strict=True))
     reasons = {name: one for name, one in found.items() if isinstance(one, str)}
     return [one[0] for one in found.values() if not isinstance(one, str)], reasons

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from broker.access.rules import Resource
-from broker.service.administration.operation import changes, reads
+from broker.service.administration.operation import changes, reads, require
 from magnetar.errors import InvalidArgument
 from tenants.acls import AclAdministration
 from tenants.pattern_permissions import PatternAdministration
 from tenants.permissions import PermissionAdministration
+from tenants.spellings import check_holders
 from tenants.users import UserAdministration
 
 
@@ -26,6 +29,11 @@ class Permissions(PermissionAdministration):
     grant = changes("permissions.set", on=one_place)(PermissionAdministration.grant)
     grant_all = changes("permissions.set")(PermissionAdministration.grant_all)
     revoke = changes("permissions.set", on=one_place)(PermissionAdministration.revoke)
+
+    @reads("permissions.list")
+    async def check_holders(self, tenant: str, roles: Iterable[str]) -> None:
+        """Raise InvalidArgument if a grant for one of the roles could have no effect."""
+        await check_holders(self._users, tenant, roles)
 
 
 class Acls(AclAdministration):
@@ -53,7 +61,6 @@ class Users(UserAdministration):
     get = reads("users.list")(UserAdministration.get)
     export = reads("users.export", is_audited=True)(UserAdministration.export)
     create = changes("users.set")(UserAdministration.create)
-    delete = changes("users.set")(UserAdministration.delete)
     set_password = changes("users.set")(UserAdministration.set_password)
     set_no_password = changes("users.set")(UserAdministration.set_no_password)
     end_rotation = changes("users.set")(UserAdministration.end_rotation)
@@ -64,3 +71,9 @@ class Users(UserAdministration):
     create_access_key = changes("users.set")(UserAdministration.create_access_key)
     delete_access_key = changes("users.set")(UserAdministration.delete_access_key)
     reencrypt_access_keys = changes("users.reencrypt")(UserAdministration.reencrypt_access_keys)
+
+    @changes("users.set")
+    async def delete(self, tenant: str, name: str) -> None:
+        """Delete a user with its rights."""
+        await require(Permissions.revoke, Resource(tenant))
+        await super().delete(tenant, name)

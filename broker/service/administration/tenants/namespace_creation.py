@@ -54,6 +54,7 @@ class NamespaceCreation:
             await require(Tenants.change_namespace_policies, resource)
         if grants:
             await require(Permissions.grant_all, resource)
+            await self._permissions.check_holders(tenant, (one.role for one in grants))
         if properties := dict(changed_properties((), properties or {}, "namespace")):
             await require(NamespaceLabels.set_properties, resource)
             check_changeable(self._broker.format_level())

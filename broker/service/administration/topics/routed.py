@@ -77,7 +77,9 @@ class Topics:
         """Create a topic. Raises ResourceExists, or ResourceNotFound for a missing namespace."""
         if properties:  # who may create a topic may describe it, as may a peer
             resource = Resource.named(topic=topic)
-            await self._routing.access.check_not_refused(require_principal(), "policies.set", resource)
+            await self._routing.access.check_not_refused(
+                require_principal(), "policies.set", resource
+            )
         return await self._catalog.create(topic, partitions, properties)
 
     @changes("topics.grow")

@@ -18,7 +18,7 @@ from magnetar.entry import kafka
 from tests.broker.protocols.kafka.restorable import BROKER, Cluster, serves
 from tests.broker.protocols.kafka.sharing import starts, take
 from tests.broker.protocols.kafka.transacting import Producer, committed_values, stable_offset
-from tests.broker.service.administration.backups.unclaimed import with_messages
+from tests.broker.service.administration.unclaimed import with_messages
 from tests.chaos.traffic import read_log
 from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember

@@ -367,7 +367,9 @@ async def test_a_call_gives_up_when_no_owner_is_found(monkeypatch: pytest.Monkey
             def topics(self) -> object:
                 raise OwnerUnreachable("refused")
 
-        between.known[next(iter(between.known))] = SimpleNamespace(steps=SimpleNamespace(here=Unreachable()))
+        between.known[next(iter(between.known))] = SimpleNamespace(
+            steps=SimpleNamespace(here=Unreachable())
+        )
 
         with pytest.raises(ConnectionFailed, match=r"no broker .* refused"):
             await admin.topics.stats(TOPIC)

@@ -9,7 +9,7 @@ import pytest
 from broker.service.administration.backups.unclaimed import COMPACTED
 from magnetar import Client
 from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
-from tests.broker.service.administration.backups.unclaimed import LIMIT_S, with_messages
+from tests.broker.service.administration.unclaimed import LIMIT_S, with_messages
 from tests.chaos.traffic import read_log
 from tests.support.cluster import COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually

@@ -176,7 +176,6 @@ async def _delete(call: Call) -> Done:
 
 
 async def _grant(call: Call) -> Done:
-    """The form names the place, so the place is authorized here."""
     place, role, actions = call.text("place"), call.query.get("role", ""), call.text("actions")
     topic, mqtt_filter = call.text("topic"), call.text("filter")
     if actions == ADMIN:
@@ -184,9 +183,9 @@ async def _grant(call: Call) -> Done:
             raise InvalidArgument(
                 "an administrator has a whole tenant; give only the tenant's name"
             )
-        target, resource = {"tenant": place}, Resource(place)
+        target = {"tenant": place}
     else:
-        target, resource = {"namespace": place}, Resource(*split_namespace(place))
+        target = {"namespace": "/".join(split_namespace(place))}
         if mqtt_filter:
             target = {"topic": filter_grant_topic(mqtt_filter, f"{place}/{topic or DEFAULT_TOPIC}")}
         elif topic:
