@@ -215,7 +215,7 @@ def run(folder: Path, metadata_url: str, count: int) -> tuple[list[Measured], Fi
         bookies=1,
         metadata_url=metadata_url,
         policies=ONE_COPY,
-        broker_options=(*access, *NO_SCAN, *KEEP_LOADED, *SHORT_LINKS),
+        broker_options=(*access, "--allow-open-metadata", *NO_SCAN, *KEEP_LOADED, *SHORT_LINKS),
         kafka=True,
         amqp=True,
         mqtt=True,

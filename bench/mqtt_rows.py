@@ -96,7 +96,8 @@ def many_logins(outer: ProcessCluster, quick: bool) -> Figures:
         key.write_text(secret)
         with ThreadPoolExecutor() as threads:
             file.write_text("".join(threads.map(_mosquitto_line, passwords, passwords.values())))
-        options = "--access-control=enforce", f"--token-key={key}", "--superuser=root"
+        access = "--access-control=enforce", f"--token-key={key}", "--superuser=root"
+        options = *access, "--allow-open-metadata"
         token = {"MAGNETAR_TOKEN": Key("HS256", secret.encode()).sign({"sub": "root"})}
         with one_broker(outer, "mqtt", options=options) as (cluster, address, pid):
             for command in (

@@ -40,6 +40,7 @@ SHARED_OPTIONS = {
     "TLS of a server": ("broker", "--tls-(mode|client-.*)"),
     "Metadata store": ("broker", "--metadata"),
     "Metadata login": ("broker", "--metadata-credentials"),
+    "Open metadata": ("broker", "--allow-open-metadata"),
     "Object store": ("broker", "--object-store.*"),
     "Backup store of a broker": ("broker", "--backup-store.*"),
     "Backup store to read": ("restore", "--backup-store-.*"),

@@ -183,7 +183,7 @@ async def serve_broker(settings: Broker) -> AsyncIterator[str]:
         settings.advertised or settings.listen, calls_peers=True, uses_grpc=True
     )
     session = session_when_available(
-        lambda: security.session(settings.metadata_url, tls, settings.session_timeout_s),
+        lambda: security.server_session(settings.metadata_url, tls, settings.session_timeout_s),
         clock,
         settings.admin_listen,
         security.access.host_names(settings.listen, settings.advertised),

@@ -6,7 +6,7 @@ import os
 import secrets
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from broker.access.opening import access_control
@@ -23,6 +23,7 @@ from metadata.credentials import ZooKeeperLogins, read_logins
 from metadata.embedded.store import DEFAULT_SESSION_TIMEOUT_S
 from metadata.open import open_store
 from metadata.store import MetadataStore
+from server.open_metadata import require_closed, require_login
 from serverlib.http_server import PortGuard
 from serverlib.runtime.tcp import TcpNetwork
 from serverlib.runtime.tls import Tls, TlsSettings, client_context
@@ -37,6 +38,7 @@ class Security:
     tls_port: int | None = None
     plain_storage: bool = False
     logins: ZooKeeperLogins = ()
+    allows_open_metadata: bool = False
 
     @classmethod
     def of(cls, options: Mapping[str, Any]) -> Security:
@@ -50,6 +52,7 @@ class Security:
             options.get("tls_port"),
             options.get("plain_storage", False),
             read_logins(options.get("metadata_credentials", "")),
+            options.get("allow_open_metadata", False),
         )
 
     def load_tls(
@@ -85,6 +88,25 @@ class Security:
             yield store
         finally:
             await store.close()
+
+    @asynccontextmanager
+    async def server_session(
+        self, url: str, tls: Tls | None, timeout_s: float
+    ) -> AsyncIterator[MetadataStore]:
+        """Open the metadata session of a broker or bookie.
+
+        Raises InvalidArgument if open metadata would defeat the server's access control.
+        """
+        must_be_closed = (
+            self.access.mode is AccessControlMode.ENFORCE and not self.allows_open_metadata
+        )
+        if must_be_closed and not self.logins:
+            require_login(url)
+        async with self.session(url, tls, timeout_s) as store:
+            if must_be_closed:
+                anonymous = replace(self, logins=())
+                await require_closed(url, store, lambda: anonymous.session(url, tls, timeout_s))
+            yield store
 
     @contextmanager
     def guard(

@@ -211,7 +211,7 @@ async def serve_bookie(settings: Bookie) -> AsyncIterator[str]:
     tls = security.load_tls(settings.advertised or settings.listen, calls_peers=True)
     names = security.access.host_names(settings.listen, settings.advertised)
     session = session_when_available(
-        lambda: security.session(settings.metadata_url, tls, settings.session_timeout_s),
+        lambda: security.server_session(settings.metadata_url, tls, settings.session_timeout_s),
         clock,
         settings.admin_listen,
         names,

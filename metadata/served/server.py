@@ -189,9 +189,11 @@ class _Connection:
             raise InvalidFrame("unsupported protocol: this is a Magnetar metadata port")
         if not self._login.passed:
             if self._server.enforce:
-                raise Unauthorized(
-                    "the metadata server requires a login; add --metadata-credentials FILE"
-                )
+                # No warning, because each enforcing server tries this at its start.
+                _log.info("refusing %s, which has not logged in", self._link.peer)
+                problem = "the metadata server requires a login; add --metadata-credentials FILE"
+                self.refuse(NO_REQUEST, Unauthorized(problem))
+                return
             _log.warning("%s has no --metadata-credentials: would be refused", self._link.peer)
         self._greeted = True
         self._handshake_timer.cancel()

@@ -1,18 +1,28 @@
-"""Changes the ZooKeeper ACLs of a running cluster's nodes."""
+"""Checks and changes the ZooKeeper ACLs of a running cluster's nodes."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Final
 
 from magnetar.errors import NotFound
 from magnetar.runtime.clock import Clock
 from metadata.credentials import Subject
+from metadata.paths import CLUSTER
 from metadata.zookeeper.store import ZooKeeperStore
 
 NODES_AT_ONCE: Final = 64
 _ZOOKEEPERS_OWN: Final = "/zookeeper"
+
+
+async def admits_everybody(store: ZooKeeperStore) -> bool:
+    """Return whether the cluster key is open to everybody, or new nodes would be."""
+    with suppress(NotFound):
+        if await store.admits_everybody(CLUSTER):
+            return True
+    return await store.admits_everybody("/")
 
 
 async def restrict_all(

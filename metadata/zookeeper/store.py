@@ -406,6 +406,11 @@ class ZooKeeperStore:
         await self._call(partial(self._client.set_acls_async, acls=wanted), path)
         return True
 
+    async def admits_everybody(self, path: str) -> bool:
+        """Return whether a node's ACL gives any right without a login. Raises NotFound."""
+        acl, _ = await self._call(self._client.get_acls_async, path)
+        return any(one.id.scheme == "world" and one.perms for one in acl)
+
     async def check_admitted(self, users: Collection[str | Subject]) -> None:
         """Raise Unauthorized if an ACL for these users would lock this session out."""
         await self._check_admitted(users, self.chroot or "/")

@@ -68,7 +68,7 @@ class Run:
             metadata_url=f"zk://{self.zookeeper.hosts}/a",
             environment={"CLUSTER_KEY": SECRET},
             bookie_options=options(BOOKIE_SETTINGS),
-            broker_options=[*ACCESS, *stores, *options(BROKER_SETTINGS)],
+            broker_options=[*ACCESS, "--allow-open-metadata", *stores, *options(BROKER_SETTINGS)],
             **ALL_PORTS,
         )
         stack.enter_context(cluster)

@@ -208,6 +208,7 @@ def run_original(disks: Path, store: Path) -> Backup:
     with ExitStack() as stack:
         zookeeper = stack.enter_context(running_zookeeper(disks / "zookeeper"))
         options = [*ACCESS, f"--object-store={disks / 'objects'}", f"--backup-store={store}"]
+        options.append("--allow-open-metadata")
         url = f"zk://{zookeeper.address}/original"
         cluster = ProcessCluster(disks, metadata_url=url, broker_options=options, **ALL_PORTS)
         return back_up_under_load(stack.enter_context(cluster), store, stack)
@@ -236,7 +237,7 @@ def test_consumers_of_every_protocol_continue_in_a_smaller_cluster(backup, tmp_p
             bookies=2,
             brokers=0,
             metadata_url=url,
-            broker_options=[*ACCESS, objects],
+            broker_options=[*ACCESS, "--allow-open-metadata", objects],
             **ALL_PORTS,
         ) as cluster:
             print(succeed("restore", backup.store, "--metadata", url, objects, "--lower-quorums"))

@@ -27,6 +27,7 @@ from tests.chaos.long_run.traffic import LIMIT_S, Traffic, until_no_problem
 from tests.chaos.protocol_clients import ACCESS, ALL_PORTS, FAMILIES, TOPIC, Family, Sdk
 from tests.releases import unpack
 from tests.server.commands import succeed
+from tests.server.metadata_login import LOGIN, login_file, login_variables
 from tests.zookeeper_server import running_zookeeper
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
@@ -87,11 +88,11 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
     random = Random(int(os.environ.get("SEED", "1")))
     older, has_protocols = unpack(release, tmp_path / "release"), release != "0.2.0"
     with ExitStack() as stack:
-        zookeeper = stack.enter_context(running_zookeeper(tmp_path / "zookeeper"))
+        zookeeper = stack.enter_context(running_zookeeper(tmp_path / "zookeeper", (LOGIN,)))
         cluster = ProcessCluster(
             tmp_path / "cluster",
             metadata_url=f"zk://{zookeeper.address}/a",
-            environment={**older, "CLUSTER_KEY": SECRET},
+            environment={**older, **login_variables(tmp_path), "CLUSTER_KEY": SECRET},
             broker_options=ACCESS,
             **(ALL_PORTS if has_protocols else {}),
         )
@@ -145,4 +146,5 @@ def test_clients_continue_through_an_upgrade_and_the_way_back(
         while reader.has_message_available():
             stored.append(reader.read_next().data)
         traffic.check_stored(stored)
-        print(succeed("fsck", "--metadata", cluster.metadata_url))
+        login = f"--metadata-credentials={login_file(tmp_path)}"
+        print(succeed("fsck", "--metadata", cluster.metadata_url, login))

@@ -36,6 +36,7 @@ def urls(tmp_path):
                 port = free_port()
                 command = magnetar("broker", "--metadata", cluster.metadata_url, *ACCESS)
                 command += (f"--port={port}", f"--admin-port={free_port()}")
+                command += ["--allow-open-metadata"] if name == "new" else []
                 log = cluster.directory / f"{name}.log"
                 children.append(start(name, command, log, {**environment, "CLUSTER_KEY": SECRET}))
                 children[-1].wait_until_ready(READY)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import re
 import subprocess
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -18,25 +17,23 @@ from magnetar.enums import TlsMode
 from magnetar.errors import ConnectionFailed
 from magnetar.sync import Client
 from magnetar.tokens import Key
-from metadata.credentials import Login
 from server.local.commands import READY, magnetar
 from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import start, stop
 from serverlib.runtime.tls import TlsSettings, client_context
 from tests.certificates import Authority, options
-from tests.chaos.traffic import Traffic, read_log
+from tests.chaos.traffic import read_log
 from tests.programs import needs
 from tests.server.commands import run
+from tests.server.load import PROGRESS_LIMIT_S, TOPIC, Load
+from tests.server.metadata_login import LOGIN, login_file
 from tests.server.standalone import Standalone
 from tests.zookeeper_server import running_zookeeper
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
-TOPIC = "persistent://public/default/orders"
-LOGIN = Login("magnetar", "a long password")
 SECRET = "a secret of thirty-two bytes or more"
-PROGRESS_LIMIT_S = 90
 
 
 class Secrets:
@@ -44,9 +41,8 @@ class Secrets:
 
     def __init__(self, folder: Path) -> None:
         self.tls = tls = Authority(folder).issue("node", mutual=True, mode=TlsMode.PERMISSIVE)
-        (folder / "login").write_text(f"{LOGIN.user}:{LOGIN.password}\n")
         (folder / "key").write_text(SECRET)
-        self.login = f"--metadata-credentials={folder / 'login'}"
+        self.login = f"--metadata-credentials={login_file(folder)}"
         self.certificate = [
             f"--tls-certificate={tls.certificate}",
             f"--tls-key={tls.key}",
@@ -91,29 +87,6 @@ def open_cluster(
         ProcessCluster(tmp_path / "cluster", metadata_url=f"zk://{zookeeper.address}/m") as cluster,
     ):
         yield cluster, f"zk+tls://{LOOPBACK}:{zookeeper.tls_port}/m"
-
-
-class Load(Traffic):
-    """Traffic in a thread, so that it goes on while the test waits for a process."""
-
-    def __init__(self, url: str, name: str) -> None:
-        super().__init__(url, TOPIC, name)
-        self._thread = threading.Thread(target=asyncio.run, args=[self.run()], daemon=True)
-        self._thread.start()
-        self.wait_for_progress()
-
-    def wait_for_progress(self) -> None:
-        wanted, deadline_s = self.sent + 100, time.monotonic() + PROGRESS_LIMIT_S
-        while len(self.confirmed) < wanted:
-            assert self._thread.is_alive() and time.monotonic() < deadline_s
-            time.sleep(0.05)
-
-    def __enter__(self) -> Load:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.stop()
-        self._thread.join()
 
 
 def test_a_running_cluster_is_secured_without_a_failed_send(

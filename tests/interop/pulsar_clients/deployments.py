@@ -136,6 +136,7 @@ def secured(folder: Path) -> Iterator[Deployment]:
     options = [
         *certificates.options(authority.issue("broker")),
         *("--plain-storage", "--access-control=enforce", "--superuser=admin", f"--token-key={key}"),
+        "--allow-open-metadata",
     ]
     with _two_brokers(folder, "https", options) as brokers:
         yield Deployment(next(iter(brokers)), key.read_bytes(), authority.path, brokers)

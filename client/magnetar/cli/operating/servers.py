@@ -18,6 +18,7 @@ from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY, r
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.store_options import STORE_OPTIONS
 from magnetar.cli.operating.tls_options import (
+    ALLOW_OPEN_METADATA,
     CERTIFICATE_OPTIONS,
     METADATA_CREDENTIALS,
     PLAIN_STORAGE,
@@ -328,7 +329,7 @@ def serve_metadata_command(
     )
 
 
-@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS)
+@with_options(*ACCESS_OPTIONS, *TLS_OPTIONS, METADATA_CREDENTIALS, ALLOW_OPEN_METADATA)
 def bookie(
     context: typer.Context,
     metadata: MetadataUrl,
@@ -383,6 +384,7 @@ def bookie(
     TLS_PORT,
     PLAIN_STORAGE,
     METADATA_CREDENTIALS,
+    ALLOW_OPEN_METADATA,
     *STORE_OPTIONS,
 )
 def broker(

@@ -7,11 +7,21 @@ from typing import Final
 from magnetar.cli.operating.option_groups import option, text
 from magnetar.enums import TlsMode
 
-METADATA_CREDENTIALS: Final = text(
+METADATA_CREDENTIALS: Final = option(
     "metadata-credentials",
-    "FILE",
-    "File with USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT` for"
-    " ZooKeeper.",
+    str,
+    "",
+    metavar="FILE",
+    envvar="MAGNETAR_METADATA_CREDENTIALS",
+    help="File with USER:PASSWORD for ZooKeeper or `magnetar metadata`, or `certificate SUBJECT`"
+    " for ZooKeeper.",
+)
+ALLOW_OPEN_METADATA: Final = option(
+    "allow-open-metadata",
+    bool,
+    False,
+    help="Enforce access control although the metadata needs no login. Whoever reaches the metadata"
+    " can then act as any client.",
 )
 CERTIFICATE_OPTIONS: Final = (
     text("tls-certificate", "FILE", "Use TLS with this PEM certificate and its chain."),

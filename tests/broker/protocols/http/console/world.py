@@ -206,6 +206,7 @@ async def in_processes(folder: Path) -> AsyncIterator[tuple[World, ProcessCluste
     """Run a bookie, and two brokers that a test can kill."""
     key = enforced(folder).token_key
     options = ["--access-control", "enforce", "--token-key", key, "--superuser", "root"]
+    options.append("--allow-open-metadata")
     one_copy = {"ensemble_size": "1", "write_quorum": "1", "ack_quorum": "1"}
     with ProcessCluster(folder, bookies=1, policies=one_copy, broker_options=options) as cluster:
         ports = [cluster.admin_ports[name] for name in cluster.broker_names]
