@@ -39,7 +39,7 @@ tenants:
       default: {}
   shop:
     admin_roles: [boss, shop/zoe]
-    allowed_clusters: [east]
+    allowed_clusters: [standalone]
     properties:
       owner: Zoë
     limits:
@@ -186,6 +186,15 @@ tenants:
           split-partition-0:  # is a partition
           huge: {partitions: 10001}  # 10,000
           more:  # max_topics_per_namespace
+""")
+
+
+async def test_a_new_tenant_with_an_unknown_cluster_is_a_mistake(site: Site) -> None:
+    await site.check_mistakes("""\
+version: 1
+tenants:
+  shop:
+    allowed_clusters: [mars]  # unknown cluster mars
 """)
 
 

@@ -75,6 +75,8 @@ async def _plan_tenant(draft: Draft) -> None:
         administrators.update(await services.tenants.administrators(draft.name))
     if tenant is None:
         await services.permit(draft.scope, "tenants.create")
+        with draft.checking(*draft.path, "allowed_clusters"):
+            await services.tenants.check_clusters({*draft.wanted.get("allowed_clusters", ())})
         draft.add(
             draft.path,
             Stage.TENANTS,

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from broker.access.context import require_principal
 from broker.access.rules import Resource
 from broker.service.administration.tenants.limits import AdministeredLimits
+from broker.service.administration.tenants.operations import Tenants
 from broker.service.broker import Broker
 from metadata.store import MetadataStore
-from tenants.administration import TenantAdministration
 from tenants.policies import TopicPolicies
 from tenants.policy_view import PolicyView
 from tenants.users import UserAdministration
@@ -19,7 +19,7 @@ from tenants.users import UserAdministration
 class ResourceServices:
     broker: Broker
     store: MetadataStore
-    tenants: TenantAdministration
+    tenants: Tenants
     limits: AdministeredLimits
     users: UserAdministration
     policies: PolicyView

@@ -83,7 +83,7 @@ class Tenants(TenantAdministration):
         allowed_clusters: Sequence[str] = (),
         properties: Mapping[str, str] | None = None,
     ) -> TenantInfo:
-        await self._refuse_unknown({*allowed_clusters})
+        await self.check_clusters({*allowed_clusters})
         return await super().create_tenant(
             name, admin_roles=admin_roles, allowed_clusters=allowed_clusters, properties=properties
         )
@@ -97,12 +97,14 @@ class Tenants(TenantAdministration):
         allowed_clusters: Sequence[str] | None = None,
     ) -> TenantInfo:
         stored = (await self.get_tenant(name)).allowed_clusters
-        await self._refuse_unknown({*(allowed_clusters or ())} - {*stored})
+        await self.check_clusters({*(allowed_clusters or ())} - {*stored})
         return await super().update_tenant(
             name, admin_roles=admin_roles, allowed_clusters=allowed_clusters
         )
 
-    async def _refuse_unknown(self, clusters: set[str]) -> None:
+    @reads("cluster.get")
+    async def check_clusters(self, clusters: set[str]) -> None:
+        """Raise InvalidArgument unless each is this cluster or a registered peer."""
         known = [one.name for one in await self._clusters.list()] if clusters else []
         if unknown := clusters - {*known}:
             raise InvalidArgument(

@@ -7,9 +7,9 @@ import pytest
 from broker.cluster.maintenance import log_policy
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import cluster, maintenance, topics
+from broker.service.administration.operations import Members
 from magnetar.admin.values import BookieInfo
 from magnetar.topic import TopicName
-from tenants.members import ClusterMembers
 from tenants.policies import TopicPolicies
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
@@ -135,7 +135,7 @@ async def test_a_factor_raises_the_write_quorum_up_to_the_bookies_and_does_not_l
         found = await node.broker.resolver.resolve(TopicName.parse("r"))
         return found.ensemble_size, found.write_quorum, found.ack_quorum
 
-    monkeypatch.setattr(ClusterMembers, "bookies", bookies)
+    monkeypatch.setattr(Members, "bookies", bookies)
     inherited = {"ensemble_size": 3, "write_quorum": 3, "ack_quorum": 2}
     await sdk.admin.policies.set(inherited, namespace="public/default")
     assert (await create(raw)).replication_factor == 3

@@ -80,7 +80,7 @@ async def test_a_call_without_a_principal_is_not_forwarded() -> None:
     ):
         await owner.node.broker.parts.locator.open_named("orders")
         async with request(other) as api:
-            topics = api.topics.topics
+            topics = api.topics
 
         with pytest.raises(Unauthorized, match="has no principal"):
             await topics.terminate("orders")
