@@ -55,6 +55,7 @@ METHODS: Final[Mapping[str, Method]] = {
     "CreateTenant": Method(Effect.CHANGE, Lists.SHORT),
     "ListTenants": Method(Effect.READ, Lists.SHORT),
     "GetTenant": Method(Effect.READ, Lists.SHORT),
+    "SetTenantAllowedClusters": Method(Effect.IDEMPOTENT, Lists.SHORT),
     "DeleteTenant": Method(Effect.CHANGE, Lists.SHORT),
     "GetTenantLimits": Method(Effect.READ, Lists.SHORT),
     "SetTenantLimits": Method(Effect.IDEMPOTENT, Lists.SHORT),

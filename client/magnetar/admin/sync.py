@@ -92,6 +92,7 @@ class Tenants(_Blocking[AsyncTenants]):
     create = _blocking(AsyncTenants.create)
     list = _blocking(AsyncTenants.list)
     get = _blocking(AsyncTenants.get)
+    set_allowed_clusters = _blocking(AsyncTenants.set_allowed_clusters)
     delete = _blocking(AsyncTenants.delete)
     get_limits = _blocking(AsyncTenants.get_limits)
     set_limits = _blocking(AsyncTenants.set_limits)

@@ -48,6 +48,7 @@ class Tenants:
 
         Raises:
             ResourceExists: The tenant already exists.
+            InvalidArgument: A cluster is unknown.
         """
         request = pb.CreateTenantRequest(
             tenant=tenant,
@@ -81,6 +82,27 @@ class Tenants:
         """
         request = pb.GetTenantRequest(tenant=tenant)
         reply = await invoke(self._transport, "GetTenant", request, pb.TenantReply)
+        return read(TenantInfo, reply.tenant)
+
+    async def set_allowed_clusters(self, tenant: str, clusters: Sequence[str]) -> TenantInfo:
+        """Replace the clusters that a tenant may use. Only a superuser may do this.
+
+        Args:
+            tenant: The tenant's name.
+            clusters: The names of the clusters. Empty means all clusters.
+
+        Returns:
+            The changed tenant.
+
+        Raises:
+            ResourceNotFound: The tenant does not exist.
+            InvalidArgument: A cluster is unknown.
+            ResourceInUse: The tenant still replicates to a cluster that it would lose.
+        """
+        if isinstance(clusters, str):  # an empty string would allow all clusters
+            raise InvalidArgument(f"clusters must be a list; use [{clusters!r}]")
+        request = pb.SetTenantAllowedClustersRequest(tenant=tenant, clusters=clusters)
+        reply = await invoke(self._transport, "SetTenantAllowedClusters", request, pb.TenantReply)
         return read(TenantInfo, reply.tenant)
 
     async def delete(self, tenant: str) -> None:

@@ -94,6 +94,11 @@ class AdminStub(object):
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
                 response_deserializer=magnetar_dot_wire_dot_admin__pb2.TenantReply.FromString,
                 _registered_method=True)
+        self.SetTenantAllowedClusters = channel.unary_unary(
+                '/magnetar.v1.Admin/SetTenantAllowedClusters',
+                request_serializer=magnetar_dot_wire_dot_admin__pb2.SetTenantAllowedClustersRequest.SerializeToString,
+                response_deserializer=magnetar_dot_wire_dot_admin__pb2.TenantReply.FromString,
+                _registered_method=True)
         self.DeleteTenant = channel.unary_unary(
                 '/magnetar.v1.Admin/DeleteTenant',
                 request_serializer=magnetar_dot_wire_dot_admin__pb2.DeleteTenantRequest.SerializeToString,
@@ -1037,6 +1042,12 @@ class AdminServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def GetTenant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def SetTenantAllowedClusters(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -2219,6 +2230,11 @@ def add_AdminServicer_to_server(servicer, server):
             'GetTenant': grpc.unary_unary_rpc_method_handler(
                     servicer.GetTenant,
                     request_deserializer=magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.FromString,
+                    response_serializer=magnetar_dot_wire_dot_admin__pb2.TenantReply.SerializeToString,
+            ),
+            'SetTenantAllowedClusters': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetTenantAllowedClusters,
+                    request_deserializer=magnetar_dot_wire_dot_admin__pb2.SetTenantAllowedClustersRequest.FromString,
                     response_serializer=magnetar_dot_wire_dot_admin__pb2.TenantReply.SerializeToString,
             ),
             'DeleteTenant': grpc.unary_unary_rpc_method_handler(
@@ -3410,6 +3426,33 @@ class Admin(object):
             target,
             '/magnetar.v1.Admin/GetTenant',
             magnetar_dot_wire_dot_admin__pb2.GetTenantRequest.SerializeToString,
+            magnetar_dot_wire_dot_admin__pb2.TenantReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetTenantAllowedClusters(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/magnetar.v1.Admin/SetTenantAllowedClusters',
+            magnetar_dot_wire_dot_admin__pb2.SetTenantAllowedClustersRequest.SerializeToString,
             magnetar_dot_wire_dot_admin__pb2.TenantReply.FromString,
             options,
             channel_credentials,

@@ -53,6 +53,7 @@ class AdminStub:
     CreateTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]
     ListTenants: _grpc.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]
     GetTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]
+    SetTenantAllowedClusters: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetTenantAllowedClustersRequest, _admin_pb2.TenantReply]
     DeleteTenant: _grpc.UnaryUnaryMultiCallable[_admin_pb2.DeleteTenantRequest, _admin_pb2.DoneReply]
     GetTenantLimits: _grpc.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantLimitsReply]
     SetTenantLimits: _grpc.UnaryUnaryMultiCallable[_admin_pb2.SetTenantLimitsRequest, _admin_pb2.TenantLimitsReply]
@@ -329,6 +330,7 @@ class AdminAsyncStub(AdminStub):
     CreateTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.CreateTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     ListTenants: _aio.UnaryUnaryMultiCallable[_admin_pb2.ListTenantsRequest, _admin_pb2.NamesReply]  # type: ignore[assignment]
     GetTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
+    SetTenantAllowedClusters: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetTenantAllowedClustersRequest, _admin_pb2.TenantReply]  # type: ignore[assignment]
     DeleteTenant: _aio.UnaryUnaryMultiCallable[_admin_pb2.DeleteTenantRequest, _admin_pb2.DoneReply]  # type: ignore[assignment]
     GetTenantLimits: _aio.UnaryUnaryMultiCallable[_admin_pb2.GetTenantRequest, _admin_pb2.TenantLimitsReply]  # type: ignore[assignment]
     SetTenantLimits: _aio.UnaryUnaryMultiCallable[_admin_pb2.SetTenantLimitsRequest, _admin_pb2.TenantLimitsReply]  # type: ignore[assignment]
@@ -672,6 +674,13 @@ class AdminServicer(metaclass=_abc_1.ABCMeta):
     def GetTenant(
         self,
         request: _admin_pb2.GetTenantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_admin_pb2.TenantReply, _abc.Awaitable[_admin_pb2.TenantReply]]: ...
+
+    @_abc_1.abstractmethod
+    def SetTenantAllowedClusters(
+        self,
+        request: _admin_pb2.SetTenantAllowedClustersRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_admin_pb2.TenantReply, _abc.Awaitable[_admin_pb2.TenantReply]]: ...
 

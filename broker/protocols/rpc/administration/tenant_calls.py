@@ -47,6 +47,14 @@ class TenantCalls:
     async def GetTenant(self, request: pb.GetTenantRequest, reply: pb.TenantReply) -> None:
         fill(reply.tenant, await self._tenants.get_tenant(request.tenant))
 
+    @serves(ops.Tenants.update_tenant)
+    async def SetTenantAllowedClusters(
+        self, request: pb.SetTenantAllowedClustersRequest, reply: pb.TenantReply
+    ) -> None:
+        clusters = tuple(request.clusters)
+        changed = await self._tenants.update_tenant(request.tenant, allowed_clusters=clusters)
+        fill(reply.tenant, changed)
+
     @serves(ops.Tenants.delete_tenant)
     async def DeleteTenant(self, request: pb.DeleteTenantRequest, _: pb.DoneReply) -> None:
         await self._tenants.delete_tenant(request.tenant)

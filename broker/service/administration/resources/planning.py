@@ -115,7 +115,7 @@ def _check_unchangeable(draft: Draft, tenant: TenantInfo) -> None:
         if {*draft.wanted.get("allowed_clusters", allowed)} != allowed:
             raise InvalidArgument(
                 f"{draft.scope} may use {', '.join(sorted(allowed)) or 'all clusters'}; change"
-                f" that with POST /admin/v2/tenants/{tenant.name}, or correct the file"
+                " that with `magnetar admin tenants set-clusters`, or correct the file"
             )
     with draft.checking(*draft.path, "properties"):
         if not draft.wanted.get("properties", {}).items() <= tenant.properties.items():

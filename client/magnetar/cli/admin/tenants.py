@@ -80,6 +80,37 @@ def get(tenant: Tenant, output: OutputFormat = Format.TABLE, url: ServiceUrl = D
     dump(output, found) if output.structured else record(plain(found))
 
 
+@app.command("set-clusters")
+@with_json_switch
+def set_clusters(
+    tenant: Tenant,
+    clusters: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[CLUSTER...]", help="Cluster that the tenant may use. Default: all."
+        ),
+    ] = None,
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Replace the clusters that a tenant may use.
+
+    A cluster cannot be removed while the tenant replicates to it.
+
+    \b
+    magnetar admin tenants set-clusters shop east west
+    magnetar admin tenants set-clusters shop
+    """
+    with administration(url) as admin:
+        allowed = admin.tenants.set_allowed_clusters(tenant, clusters or ()).allowed_clusters
+    report_change(
+        output,
+        f"tenant {tenant} may use {', '.join(allowed) or 'all clusters'}",
+        tenant=tenant,
+        allowed_clusters=allowed,
+    )
+
+
 @app.command()
 @with_json_switch
 def delete(
