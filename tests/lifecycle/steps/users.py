@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
 
 from broker.protocols.kafka.errors import Code
 from magnetar import AuthenticationBasic, Client, InitialPosition
-from magnetar.admin.acl_values import Acl, AclFilter
-from magnetar.errors import Unauthorized
+from magnetar.admin.acl_values import Acl, AclFilter, PatternPermission
+from magnetar.errors import TopicNotFound, Unauthorized
 from tests.broker.protocols.kafka.raw import connected
 from tests.lifecycle.model import Account
 from tests.lifecycle.sites import Site, client_options
@@ -16,6 +17,7 @@ from tests.lifecycle.verdict import ACCESS, repeat_check, require
 from tests.lifecycle.world import NAMESPACE, PRODUCER, TOPICS, World, full
 
 TENANT, USER, GROUP = "public", "auditor", "auditors"
+INTERN = "intern"
 
 
 def _with_user(world: World) -> list[Site]:
@@ -32,6 +34,38 @@ async def create_user(world: World, site: Site) -> None:
     password = _new_password(world, site)
     await site.admin.users.create(USER, password, tenant=TENANT, groups=[GROUP])
     world.accounts[site] = Account([password])
+    await _replace_intern(world, site)
+
+
+async def _replace_intern(world: World, site: Site) -> None:
+    """Give a user each kind of right, delete it, and check that its successor has none."""
+    admin, login = site.admin, f"{TENANT}/{INTERN}"
+    await admin.users.create(INTERN, "first password", tenant=TENANT)
+    await admin.permissions.grant(INTERN, ["admin"], tenant=TENANT)
+    await admin.permissions.grant(login, ["consume"], namespace=NAMESPACE)
+    await admin.acls.create(NAMESPACE, [Acl(f"User:{INTERN}", "describe", "topic", "*")])
+    await admin.permissions.set_patterns(NAMESPACE, PatternPermission(login, read=".*"))
+    await repeat_check(partial(_check_intern, world, site, "first password", has_rights=True))
+    await admin.users.delete(INTERN, tenant=TENANT)
+    await admin.users.create(INTERN, "second password", tenant=TENANT)
+    await repeat_check(partial(_check_intern, world, site, "second password", has_rights=False))
+    await admin.users.delete(INTERN, tenant=TENANT)
+
+
+async def _check_intern(world: World, site: Site, password: str, *, has_rights: bool) -> None:
+    login = f"{TENANT}/{INTERN}"
+    held = (await site.admin.access.permissions_of(login, tenant=TENANT)).permissions
+    require(bool(held) == has_rights, ACCESS, f"{INTERN} has {held} at {site}")
+    options = client_options(clock=world.clock)
+    options["authentication"] = AuthenticationBasic(login, password)
+    async with Client(site.url, **options) as client:
+        try:
+            with suppress(TopicNotFound):
+                await client.admin.topics.get(f"{NAMESPACE}/missing")
+        except Unauthorized as error:
+            require(not has_rights and "lacks" in str(error), ACCESS, f"{INTERN} gets {error}")
+        else:
+            require(has_rights, ACCESS, f"the second {INTERN} at {site} has a right of the first")
 
 
 @step(1.5, _with_user)
