@@ -1,4 +1,4 @@
-"""Permissions for login names in a cluster that still has a real broker of release 0.4.0."""
+"""Permissions of users in a cluster that still has a real broker of an earlier release."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from magnetar import AuthenticationBasic, AuthenticationToken, Client
 from magnetar.admin.acl_values import Acl
-from magnetar.errors import Unauthorized
+from magnetar.errors import NotSupported, Unauthorized
 from server.local.commands import READY, magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
@@ -25,9 +25,9 @@ ACCESS = ("--access-control=enforce", "--token-key=env:CLUSTER_KEY", "--superuse
 
 
 @pytest.fixture
-def urls(tmp_path):
-    """The URLs of a broker of 0.4.0 and of one of this tree."""
-    released = unpack("0.4.0", tmp_path)
+def urls(tmp_path, release):
+    """The URLs of a broker of the release and of one of this tree."""
+    released = unpack(release, tmp_path)
     children = []
     found = []
     with ProcessCluster(tmp_path / "cluster", brokers=1, environment=released) as cluster:
@@ -58,6 +58,7 @@ async def allowed_is(expected: bool, urls: list[str], user: str) -> bool:
     return answers == {expected}
 
 
+@pytest.mark.parametrize("release", ["0.4.0"])
 async def test_both_releases_obey_new_permissions_and_ignore_an_older_grant(urls):
     root = AuthenticationToken(KEY.sign({"sub": "root"}))
     async with (
@@ -74,3 +75,29 @@ async def test_both_releases_obey_new_permissions_and_ignore_an_older_grant(urls
         denial = Acl(f"User:{NAMESPACE}/later", "all", "topic", "orders", permission="deny")
         await new.admin.acls.create(NAMESPACE, [denial])
         await eventually(partial(allowed_is, False, urls, "public/later"), timeout_s=90)
+
+
+@pytest.mark.parametrize("release", ["0.6.0"])
+async def test_two_older_users_of_one_name_keep_the_grant_that_they_share(urls):
+    root = AuthenticationToken(KEY.sign({"sub": "root"}))
+    async with (
+        Client(urls[0], authentication=root) as old,
+        Client(urls[1], authentication=root) as new,
+    ):
+        await old.admin.topics.create("orders")
+        for tenant in ("", "public"):
+            await old.admin.users.create("eve", PASSWORD, tenant=tenant)
+        await old.admin.permissions.grant("eve", ["consume"], namespace=NAMESPACE)
+        for user in ("eve", "public/eve"):
+            await eventually(partial(allowed_is, True, urls, user), timeout_s=90)
+        (shared,) = (one for one in await new.admin.diagnose() if one.code == "permission_shared")
+        assert "'eve' and 'public/eve' share the grant to consume" in shared.problem
+
+        await new.admin.users.delete("eve", tenant="")
+        assert await allowed_is(True, urls, "public/eve")
+        with pytest.raises(NotSupported, match="rights of the first"):
+            await new.admin.users.create("eve", PASSWORD, tenant="")
+
+        await new.admin.users.delete("eve", tenant="public")
+        await old.admin.users.create("eve", PASSWORD, tenant="public")
+        assert not await old.admin.permissions.list(namespace=NAMESPACE)

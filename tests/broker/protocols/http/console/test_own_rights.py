@@ -90,6 +90,38 @@ async def test_rabbitmqs_api_keeps_two_users_of_one_name_apart(world: World) -> 
     assert "ida" in (await admin.tenants.get(tenant)).admin_roles
 
 
+async def test_definitions_keep_two_users_of_one_name_apart(world: World) -> None:
+    (tenant, namespace), admin = await new_tenant(world), world.client.admin
+    await admin.users.create("joe", PASSWORD, tenant="")
+    await admin.permissions.grant("joe", ["admin"], tenant=tenant)
+    await admin.permissions.set_patterns(namespace, theirs := PatternPermission("joe", read="x"))
+    own = {"user": "joe", "vhost": namespace, "configure": "", "write": "own", "read": ""}
+    document = {
+        "vhosts": [{"name": namespace}],
+        "users": [{"name": "joe", "password": PASSWORD, "tags": []}],
+        "permissions": [own],
+    }
+    for _ in range(2):
+        await admin.exchanges.import_definitions(document)
+        assert await admin.permissions.list_patterns(namespace) == (
+            theirs,
+            PatternPermission(f"tenant:{tenant}/joe", write="own"),
+        )
+    exported = await admin.exchanges.export_definitions([namespace])
+    assert exported["permissions"] == [own]
+    assert [one["tags"] for one in exported["users"] if one["name"] == "joe"] == [[]]
+
+
+async def test_a_new_namespace_with_a_void_grant_is_not_created(world: World) -> None:
+    tenant, _ = await new_tenant(world)
+    address = world.consoles[0].replace("console/", f"admin/v2/namespaces/{tenant}/new")
+    body = {"auth_policies": {"namespace_auth": {"tenant:bank/bob": ["produce"]}}}
+    headers = {"Authorization": f"Bearer {token_of('root')}"}
+    async with aiohttp.request("PUT", address, json=body, headers=headers) as reply:
+        assert "can have no rights" in await reply.text()
+    assert f"{tenant}/new" not in await world.client.admin.namespaces.list(tenant)
+
+
 async def test_doctor_names_each_right_that_two_users_of_0_6_share(world: World) -> None:
     (tenant, namespace), admin = await new_tenant(world), world.client.admin
     for home in ("", tenant):
