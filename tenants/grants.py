@@ -103,6 +103,8 @@ class GrantCache:
         If `topic` is empty, the result covers the policies of the namespace and of all its topics.
         """
         names: set[str] = set()
+        if not namespace:  # the console asks about every operation, also on a tenant's page
+            return names
         if not topic:
             try:
                 names.update((await self._namespaces.get(tenant, namespace))[0].policies)

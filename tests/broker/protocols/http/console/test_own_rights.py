@@ -193,12 +193,12 @@ async def test_connect_shows_a_namespace_in_which_the_user_has_rights(world: Wor
 
 async def test_a_new_user_is_told_its_name_and_is_listed_once(world: World) -> None:
     tenant, namespace = await new_tenant(world)
-    async with world.visitor("root") as root:
-        form = await root.get("users", tenant=tenant)
+    async with world.visitor(tenant) as boss:
+        form = await boss.get("users", tenant=tenant)
         assert f"signs in as {tenant}/NAME" in form.text
-        page = await root.submit(form, "create-user", name="bob", password=PASSWORD)
-        assert f"It signs in as {tenant}/bob." in page.text
-        assert "TENANT/NAME" in (await root.get("sign-in")).text
+        page = await boss.submit(form, "create-user", name="bob", password=PASSWORD)
+        assert page.status == 200 and f"It signs in as {tenant}/bob." in page.text
+        assert "TENANT/NAME" in (await boss.get("sign-in")).text
         for name in (f"{tenant}/bob", f"{tenant}/future"):
             await world.client.admin.permissions.grant(name, ["produce"], namespace=namespace)
-            assert (await root.get("users", tenant=tenant)).text.count(name) == 1
+            assert (await boss.get("users", tenant=tenant)).text.count(name) == 1
