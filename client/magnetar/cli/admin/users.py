@@ -188,7 +188,10 @@ def delete(
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
-    """Delete a user and its permissions, and disconnect its clients."""
+    """Delete a user with its permissions.
+
+    Its clients are disconnected.
+    """
     tenant = _owner(tenant, cluster)
     with administration(url) as admin:
         admin.users.delete(name, tenant=tenant)
