@@ -54,7 +54,7 @@ def random_packets(random: Random) -> bytes:
                 raw.send(random.randint(4, 7), packet_id)
     out += choice([b"", packet(0xE0, b"")])
     if random.random() < 0.2:
-        request = events.Request("h", "/", subprotocols=["mqtt"])
+        request = events.Request("localhost", "/", subprotocols=["mqtt"])
         frame = FrameProtocol(client=True, extensions=[]).send_data(bytes(out))
         out[:] = WSConnection(ConnectionType.CLIENT).send(request) + frame
     for _ in range(choice([0, 0, 1, 3])):

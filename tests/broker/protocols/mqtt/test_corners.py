@@ -80,7 +80,7 @@ async def test_an_offline_member_is_given_no_messages(cluster):
 
 async def test_websocket_frames_need_not_end_with_packets(cluster):
     raw, client = await cluster.client(None, version=4), WSConnection(ConnectionType.CLIENT)
-    raw.writer.write(client.send(events.Request("h", "/mqtt", subprotocols=["mqtt"])))
+    raw.writer.write(client.send(events.Request("localhost", "/mqtt", subprotocols=["mqtt"])))
     client.receive_data(await raw.reader.readuntil(b"\r\n\r\n"))
     assert isinstance(next(client.events()), events.AcceptConnection)
     data, received = raw.connect_packet("a") + 2 * packet(Event.PINGREQ << 4, b""), b""
