@@ -45,12 +45,13 @@ DISRUPTIVE = r"""
     console POST /(drain-broker|start-backup)"""
 """These would disturb later cases, so no superuser makes them for the record."""
 FOR_SUPERUSERS = rf"""{BETWEEN_BROKERS}{DISRUPTIVE}
-    grpc (CreateCluster|UpdateCluster|DeleteCluster|CreateTenant|DeleteTenant|SetTenantLimits)
+    grpc (CreateCluster|UpdateCluster|DeleteCluster|CreateTenant|DeleteTenant|SetTenant\w+)
     grpc (RevokeToken|RestoreToken|ExportUsers|ReencryptAccessKeys)
     grpc (AdoptLedgers|DropLedgers|TakeOverObjects|CancelBackup)
     rest \w+ (clusters|access/revoked|users|accessKeys|connections|brokers|backups)(/.*)?
     rest \w+ tenants/{{tenant}}(/limits)?
-    rest \w+ (NAMESPACE|TOPIC)/\w+Rate
+    rest \w+ (NAMESPACE|TOPIC)/(\w+Rate|max\w+|backlogQuota|delayedDelivery)
+    rabbitmq \w+ operator-policies/.*
     console POST /(resume-broker|cancel-backup|create-tenant|delete-tenant)
     kafka AlterClientQuotas"""
 """No provider is asked about these, and they must refuse a tenant's administrator."""
