@@ -50,7 +50,7 @@ class NamespaceCreation:
         """Create a namespace. Raises ResourceExists, or ResourceNotFound for a missing tenant."""
         tenant, name = split_namespace(namespace)
         resource = Resource(tenant, name)
-        if policies:
+        if any(value is not None for value in (policies or {}).values()):
             await require(Tenants.change_namespace_policies, resource)
         if grants:
             await require(Permissions.grant_all, resource)

@@ -75,7 +75,7 @@ async def _user(call: Call) -> Values:
     found = await call.administration.roles.get(scope.tenant, name)
     role = found.summary.role
     home, own_name = split_role(role)
-    await call.permit(ops.Users.get, Resource(scope.tenant))
+    await call.permit(ops.ClientConnections.list, Resource(scope.tenant))
 
     def is_own(one: Refusal) -> bool:
         return (one.user or one.role) in (role, f"{home}/{own_name}")
