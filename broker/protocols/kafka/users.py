@@ -80,7 +80,7 @@ class Users:
             changes[one.name].append(one)
         results: dict[str, tuple[Code, str | None]] = {}
         try:
-            async with self._request(ops.Users.create) as api:
+            async with self._request(ops.Users.set_verifier) as api:
                 for name, own in changes.items():
                     try:
                         await self._alter(api, name, own)

@@ -125,7 +125,8 @@ _current: Final[ContextVar[Checks | None]] = ContextVar("checks", default=None)
 async def require(declared: Declared, on: Resource) -> None:
     """Authorize a change of the current request. The broker's own work needs no permission.
 
-    An operation that makes several changes calls this for each before it makes the first.
+    What makes several changes calls this for each before it makes the first. They are then allowed
+    even if the first one takes the caller's login or rights away.
     """
     checks = _current.get()
     if checks is not None and checks.is_open and require_principal() is checks.principal:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from broker.access.rules import CONSUME, LOOKUP, PRODUCE
+from broker.access.rules import CONSUME, FIND_SCHEMA, LOOKUP, PRODUCE
 from broker.cluster.balance.balancer import Balancer
 from broker.features.groups.offset_mirror import OffsetMirror
 from broker.features.groups.share_requests import ShareRequests
@@ -39,6 +39,7 @@ from broker.service.administration.operation import (
     Declared,
     Operation,
     operation_of,
+    require,
     require_request,
 )
 from broker.service.administration.partitions.resizing import Resizing
@@ -116,12 +117,16 @@ __all__ = [
     "Transactions",
     "Users",
     "operation_of",
+    "require",
 ]
 
 # The calls that are no admin operation. What serves them authorizes its own work.
 ANYBODY: Final = Operation("cluster.health")
 ANY_ROLE: Final = Operation("cluster.get")
 """For a route that only combines operations which authorize each item."""
+SEEING_STATE: Final = Operation("cluster.state")
+"""For what only superusers may see of the brokers."""
+FINDING_SCHEMAS: Final = Operation(FIND_SCHEMA)
 LOOKING_UP: Final = Operation(LOOKUP)
 PUBLISHING: Final = Operation(PRODUCE)
 CONSUMING: Final = Operation(CONSUME)

@@ -119,24 +119,24 @@ async def _bind(call: Call, to_exchange: bool) -> Reply:
         arguments=encode_table(call.field("arguments", Json())),
     )
     await call.topology()  # raises an error if the namespace is missing
-    await call.broker.exchanges.bind(call.principal, call.namespace, binding)
+    await call.api.exchanges.change_binding(call.namespace, binding, remove=False)
     parts = binding.destination, _properties_key(binding)
     return Reply(HTTPStatus.CREATED, location="/".join(quote(one, safe="") for one in parts))
 
 
 async def _unbind(call: Call, to_exchange: bool) -> None:
     binding = await _named(call, to_exchange)
-    await call.broker.exchanges.bind(call.principal, call.namespace, binding, remove=True)
+    await call.api.exchanges.change_binding(call.namespace, binding, remove=True)
 
 
 def _routes_to(*, to_exchange: bool) -> tuple[Route, ...]:
     path = f"bindings/{{vhost}}/e/{{exchange}}/{'e' if to_exchange else 'q'}/{{destination}}"
     named, bound = f"{path}/{{key}}", partial(partial, to_exchange=to_exchange)
     return (
-        Route("GET", path, ops.Exchanges.exchanges, bound(_list_between)),
-        Route("POST", path, ops.Exchanges.bind, bound(_bind), on_exchange),
-        Route("GET", named, ops.Exchanges.exchanges, bound(_get)),
-        Route("DELETE", named, ops.Exchanges.bind, bound(_unbind), on_exchange),
+        Route("GET", path, ops.Exchanges.bindings, bound(_list_between)),
+        Route("POST", path, ops.Exchanges.change_binding, bound(_bind), on_exchange),
+        Route("GET", named, ops.Exchanges.bindings, bound(_get)),
+        Route("DELETE", named, ops.Exchanges.change_binding, bound(_unbind), on_exchange),
     )
 
 

@@ -64,7 +64,7 @@ async def _put(call: Call) -> Reply:
         encode_table(call.field("arguments", Json())),
     )
     is_new = wanted.name not in (await call.topology()).exchanges
-    await call.broker.exchanges.declare_exchange(call.principal, call.namespace, wanted)
+    await call.api.exchanges.declare_exchange(call.namespace, wanted)
     return stored(is_new=is_new)
 
 
@@ -77,6 +77,6 @@ async def _delete(call: Call) -> None:
 ROUTES: Final = (
     *list_routes("exchanges", ops.Exchanges.exchanges, _list),
     Route("GET", EXCHANGE, ops.Exchanges.exchange, _get, on_exchange),
-    Route("PUT", EXCHANGE, ops.Exchanges.create_exchange, _put, on_exchange),
+    Route("PUT", EXCHANGE, ops.Exchanges.declare_exchange, _put, on_exchange),
     Route("DELETE", EXCHANGE, ops.Exchanges.delete_exchange, _delete, on_exchange),
 )

@@ -38,8 +38,8 @@ async def _held(call: Call, namespace: str) -> tuple[PatternPermission, ...]:
 
 async def _found(call: Call) -> list[Json]:
     """Return the permissions with the path's virtual host and user, if it has them."""
-    if not (namespaces := await call.namespaces(ops.Permissions.list)):
-        await call.permit(ops.Permissions.list, Resource(call.principal.tenant))
+    if not (namespaces := await call.namespaces(ops.PatternPermissions.list)):
+        await call.permit(ops.PatternPermissions.list, Resource(call.principal.tenant))
     found = []
     for namespace in namespaces:
         with suppress(ResourceNotFound):  # it was deleted meanwhile
@@ -84,8 +84,8 @@ def _not_found(call: Call) -> ResourceNotFound:
 ROUTES: Final = (
     Route("GET", "permissions", ops.ANY_ROLE, _list),
     Route("GET", "users/{user}/permissions", ops.ANY_ROLE, _list),
-    Route("GET", "vhosts/{vhost}/permissions", ops.Permissions.list, _list),
-    Route("GET", ONE, ops.Permissions.list, _get),
+    Route("GET", "vhosts/{vhost}/permissions", ops.PatternPermissions.list, _list),
+    Route("GET", ONE, ops.PatternPermissions.list, _get),
     Route("PUT", ONE, ops.PatternPermissions.set, _put),
     Route("DELETE", ONE, ops.PatternPermissions.delete, _delete),
 )

@@ -68,8 +68,8 @@ async def _delete(call: Call, is_operator: bool) -> None:
 def _routes(path: str, *, is_operator: bool) -> tuple[Route, ...]:
     named, bound = f"{path}/{{vhost}}/{{name}}", partial(partial, is_operator=is_operator)
     return (
-        *list_routes(path, ops.Exchanges.exchanges, bound(_list)),
-        Route("GET", named, ops.Exchanges.exchanges, bound(_get)),
+        *list_routes(path, ops.Exchanges.policies, bound(_list)),
+        Route("GET", named, ops.Exchanges.policies, bound(_get)),
         Route("PUT", named, ops.Exchanges.set_policy, bound(_put)),
         Route("DELETE", named, ops.Exchanges.delete_policy, bound(_delete)),
     )

@@ -164,7 +164,7 @@ async def _put(call: Call) -> Reply:
         encode_table(arguments),
     )
     is_new = (await call.topology()).active(wanted.name) is None
-    await call.broker.exchanges.declare_queue(call.principal, call.namespace, wanted)
+    await call.api.exchanges.declare_queue(call.namespace, wanted)
     return stored(is_new=is_new)
 
 
@@ -184,8 +184,8 @@ async def _purge(call: Call) -> None:
 ROUTES: Final = (
     *list_routes("queues", ops.QueueView.all, _list),
     Route("GET", QUEUE, ops.QueueView.one, _get, on_queue),
-    Route("PUT", QUEUE, ops.Exchanges.create_queue, _put, on_queue),
+    Route("PUT", QUEUE, ops.Exchanges.declare_queue, _put, on_queue),
     Route("DELETE", QUEUE, ops.Exchanges.delete_queue, _delete, on_queue),
     Route("DELETE", f"{QUEUE}/contents", ops.Exchanges.purge, _purge, on_queue),
-    *list_routes("consumers", ops.Exchanges.exchanges, _list_consumers),
+    *list_routes("consumers", ops.Exchanges.queues, _list_consumers),
 )

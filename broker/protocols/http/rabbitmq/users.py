@@ -87,11 +87,13 @@ async def _get(call: Call) -> Json:
     return await _described(call, user, await _administrators(call, user.tenant))
 
 
-async def _set_monitoring(call: Call, tenant: str, name: str, *, wanted: bool) -> None:
+async def _set_monitoring(
+    call: Call, tenant: str, name: str, namespaces: tuple[str, ...], *, wanted: bool
+) -> None:
     """Add or remove the empty patterns with which a user reads a namespace's queues."""
     roles = await _roles(call, tenant, name)
     patterns, empty = call.api.pattern_permissions, PatternPermission(roles[0])
-    for namespace in await call.api.tenants.list_namespaces(tenant):
+    for namespace in namespaces:
         with suppress(ResourceNotFound):  # it was deleted meanwhile
             held = [one for one in await patterns.stored(namespace) if one.role in roles]
             if wanted and not held:
@@ -116,10 +118,14 @@ async def _put(call: Call) -> Reply:
     password, hashed = (call.body.get(one) or "" for one in ("password", "password_hash"))
     if not isinstance(password, str) or not isinstance(hashed, str):  # the error must not quote it
         raise InvalidArgument("invalid password or password_hash; send a string")
-    await call.permit(ops.Permissions.grant, Resource(tenant))
-    found = None
+    await ops.require(ops.Permissions.grant, Resource(tenant))
+    found, monitored = None, tuple[str, ...]()
     with suppress(ResourceNotFound):
         found = await users.get(tenant, name)
+    if MONITORING in tags or (found and MONITORING in (found.tags or ())):
+        monitored = (*await call.api.tenants.list_namespaces(tenant),)
+    for namespace in monitored:
+        await ops.require(ops.PatternPermissions.set, Resource.named(namespace=namespace))
     if not password and not hashed:
         await users.set_no_password(tenant, name)
     elif found is None or hashed:
@@ -128,8 +134,7 @@ async def _put(call: Call) -> Reply:
     else:
         await users.set_password(tenant, name, password)
     await _set_administrator(call, tenant, name, wanted=ADMINISTRATOR in tags)
-    if MONITORING in tags or (found and MONITORING in (found.tags or ())):
-        await _set_monitoring(call, tenant, name, wanted=MONITORING in tags)
+    await _set_monitoring(call, tenant, name, monitored, wanted=MONITORING in tags)
     await users.set_tags(tenant, name, tags)
     return stored(is_new=found is None)
 

@@ -64,7 +64,7 @@ async def _delete(call: Call) -> None:
     tenant, name = call.namespace.split("/")
     connections = await connections_of(call, needs_all=True)
     if connections:  # a refusal must come before the deletion
-        await call.permit(ops.ClientConnections.close, Resource(tenant))
+        await ops.require(ops.ClientConnections.close, Resource(tenant))
     await call.api.namespace_deletion.delete(tenant, name, with_queues=True)
     await close_all(call, connections)
 
@@ -79,5 +79,5 @@ ROUTES: Final = (
     Route("GET", "vhosts/{vhost}", ops.QueueLists.topology, _get),
     Route("PUT", "vhosts/{vhost}", ops.NamespaceCreation.declare, _put),
     Route("DELETE", "vhosts/{vhost}", ops.NamespaceDeletion.delete, _delete),
-    *list_routes("vhost-limits", ops.Exchanges.exchanges, _limits),
+    *list_routes("vhost-limits", ops.QueueLists.topology, _limits),
 )

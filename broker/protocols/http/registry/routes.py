@@ -235,14 +235,14 @@ _SUBJECT: Final = "subjects/{subject}"
 _VERSION: Final = "subjects/{subject}/versions/{version}"
 
 ROUTES: Final = (
-    Route("GET", "", ops.Schemas.list, _root),
-    Route("GET", "contexts", ops.Schemas.list, _contexts),
-    Route("GET", "schemas/types", ops.Schemas.list, _types),
+    Route("GET", "", ops.FINDING_SCHEMAS, _root),
+    Route("GET", "contexts", ops.FINDING_SCHEMAS, _contexts),
+    Route("GET", "schemas/types", ops.FINDING_SCHEMAS, _types),
     Route("GET", "schemas", ops.Schemas.get, _list_schemas),
-    Route("GET", _ID, ops.Schemas.list, _get_id),
-    Route("GET", f"{_ID}/schema", ops.Schemas.list, _get_id_text),
-    Route("GET", f"{_ID}/subjects", ops.Schemas.list, _subjects_of_id),
-    Route("GET", f"{_ID}/versions", ops.Schemas.list, _versions_of_id),
+    Route("GET", _ID, ops.FINDING_SCHEMAS, _get_id),
+    Route("GET", f"{_ID}/schema", ops.FINDING_SCHEMAS, _get_id_text),
+    Route("GET", f"{_ID}/subjects", ops.FINDING_SCHEMAS, _subjects_of_id),
+    Route("GET", f"{_ID}/versions", ops.FINDING_SCHEMAS, _versions_of_id),
     Route("GET", "subjects", ops.Schemas.get, _list_subjects),
     Route("POST", _SUBJECT, ops.Schemas.get, _lookup),
     Route("DELETE", _SUBJECT, ops.SchemaSubjects.delete, _delete_subject),

@@ -117,7 +117,7 @@ async def _changed_configuration(_: Call) -> dict[str, str]:
 @ROUTES.add(
     "GET",
     "/admin/v2/broker-stats/topics",
-    ops.ClusterView.history,
+    ops.SEEING_STATE,
     response=LoadedTopics,
     query=ShortPage,
 )

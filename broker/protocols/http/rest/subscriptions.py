@@ -124,12 +124,11 @@ async def _expire(call: Call) -> None:
 
 
 @ROUTES.add(
-    "POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", ops.Subscriptions.expire
+    "POST", f"{TOPIC}/all_subscription/expireMessages/{{seconds}}", ops.Subscriptions.expire_all
 )
 async def _expire_all(call: Call) -> None:
     """Expire messages older than a number of seconds in all subscriptions."""
-    for name in await _of(call).list(call.topic):
-        await _of(call).expire(call.topic, name, call.path["seconds"] * 1_000)
+    await _of(call).expire_all(call.topic, call.path["seconds"] * 1_000)
 
 
 @ROUTES.add("POST", f"{SUBSCRIPTION}/resetcursor/{{milliseconds}}", ops.Subscriptions.seek)

@@ -59,7 +59,7 @@ async def _lookup(call: Call) -> Lookup:
 @ROUTES.add(
     "GET",
     "/admin/v3/transactions/transactionMetadata/{coordinator}/{transaction}",
-    ops.ClusterView.history,
+    ops.SEEING_STATE,
 )
 async def _metadata(call: Call) -> TransactionMetadata:
     """Get the state, topics and subscriptions of a transaction that has not ended."""

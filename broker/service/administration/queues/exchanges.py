@@ -70,12 +70,16 @@ def _on_exchange(namespace: str, name: str) -> Resource:
     return routing_resource(namespace, name, None)
 
 
-def _on_new_exchange(namespace: str, info: ExchangeInfo) -> Resource:
+def _on_new_exchange(namespace: str, info: ExchangeInfo | Exchange) -> Resource:
     return _on_exchange(namespace, info.name)
 
 
 def _on_source(namespace: str, info: BindingInfo) -> Resource:
     return _on_exchange(namespace, info.exchange)
+
+
+def _on_binding(namespace: str, binding: Binding) -> Resource:
+    return _on_exchange(namespace, binding.source)
 
 
 def _on_message(namespace: str, exchange: str, key: str) -> Resource:
@@ -86,7 +90,7 @@ def _on_queue(namespace: str, name: str) -> Resource:
     return routing_resource(namespace, None, name)
 
 
-def _on_new_queue(namespace: str, info: QueueInfo) -> Resource:
+def _on_new_queue(namespace: str, info: QueueInfo | Queue) -> Resource:
     return _on_queue(namespace, info.name)
 
 
@@ -140,6 +144,11 @@ class Exchanges:
         if not dry_run:
             await self._requests.declare_exchange(require_principal(), namespace, wanted)
 
+    @changes("exchanges.declare", on=_on_new_exchange)
+    async def declare_exchange(self, namespace: str, info: Exchange) -> None:
+        """Create an exchange as an AMQP client does, whose unknown arguments are kept."""
+        await self._requests.declare_exchange(require_principal(), namespace, info)
+
     @changes("exchanges.delete", on=_on_exchange)
     async def delete_exchange(self, namespace: str, name: str, *, if_unused: bool) -> None:
         await self.exchange(namespace, name)
@@ -161,6 +170,11 @@ class Exchanges:
         binding = _existing(await self._stored(namespace), binding)
         if not dry_run:
             await self._requests.bind(principal, namespace, binding, remove=True)
+
+    @changes("exchanges.bind", on=_on_binding)
+    async def change_binding(self, namespace: str, binding: Binding, *, remove: bool) -> None:
+        """Add or remove exactly this binding, as an AMQP client does."""
+        await self._requests.bind(require_principal(), namespace, binding, remove=remove)
 
     @reads("exchanges.list")
     async def route(self, namespace: str, exchange: str, key: str, headers: Table) -> list[str]:
@@ -205,6 +219,11 @@ class Exchanges:
             )
         if not dry_run:
             await self._requests.declare_queue(require_principal(), namespace, wanted)
+
+    @changes("queues.declare", on=_on_new_queue)
+    async def declare_queue(self, namespace: str, info: Queue) -> None:
+        """Create a queue as an AMQP client does, whose unknown arguments are kept."""
+        await self._requests.declare_queue(require_principal(), namespace, info)
 
     async def _is_partitioned(self, namespace: str, queue: str) -> bool:
         try:

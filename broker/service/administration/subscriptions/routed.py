@@ -243,6 +243,15 @@ class Subscriptions:
             )
         )
 
+    @changes("subscriptions.expire")
+    async def expire_all(self, topic: str, older_than_ms: int) -> None:
+        """Expire the old messages of every subscription, or of none if one is refused."""
+        names = await self.list(topic)
+        for name in names:
+            await require(self.expire, Resource.named(topic=topic, subscription=name))
+        for name in names:
+            await self.expire(topic, name, older_than_ms)
+
     @reads("subscriptions.stats")
     async def preview_discard(
         self,

@@ -48,11 +48,7 @@ class BookieRow(NamedTuple):
 
 
 async def _history(call: Call) -> ClusterHistory | None:
-    return (
-        await call.administration.cluster.history()
-        if await call.may(ops.ClusterView.history)
-        else None
-    )
+    return await call.administration.cluster.history() if await call.may(ops.SEEING_STATE) else None
 
 
 async def _overview(call: Call) -> Values:
@@ -112,7 +108,7 @@ async def _server_summary(
         "brokers": sorted(_broker_rows(call, history), key=lambda row: row.state == "up"),
         "bookies": sorted(bookies, key=lambda row: row.state == "writable"),
         "metadata_kind": "ZooKeeper" if is_zookeeper else "Embedded store",
-        "metadata_url": metadata_url if await call.may(ops.ClusterView.history) else None,
+        "metadata_url": metadata_url if await call.may(ops.SEEING_STATE) else None,
         "metadata_responds": servers is not None,
     }
 
@@ -155,7 +151,7 @@ async def _servers(call: Call) -> Values:
     )
     brokers = _broker_rows(call, history)
     bookies = _bookie_rows(servers)
-    offloading, shows_store = call.broker.parts.offloading, await call.may(ops.ClusterView.history)
+    offloading, shows_store = call.broker.parts.offloading, await call.may(ops.SEEING_STATE)
     backups = call.administration.backups
     by_state = {"name": lambda one: one.name, "state": lambda one: one.state}
     return {

@@ -169,7 +169,7 @@ PAGES: Final = (
 ACTIONS: Final = (
     Action(
         "publish",
-        ops.Exchanges.publish,
+        ops.PUBLISHING,
         _publish,
         TOPIC,
         ask_if_due_is_past,

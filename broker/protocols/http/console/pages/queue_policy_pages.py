@@ -107,7 +107,7 @@ async def _delete(call: Call) -> Done:
     return Done(url(PAGE, namespace=call.namespace), f"Deleted the policy {name}.")
 
 
-PAGES: Final = (Page(PAGE, ops.Exchanges.exchanges, _policies, NAMESPACE),)
+PAGES: Final = (Page(PAGE, ops.Exchanges.policies, _policies, NAMESPACE),)
 ACTIONS: Final = (
     Action("set-queue-policy", ops.Exchanges.set_policy, _set, NAMESPACE, _ask_to_set),
     Action("delete-queue-policy", ops.Exchanges.delete_policy, _delete, NAMESPACE, _ask_to_delete),

@@ -246,7 +246,7 @@ def _user_action(
 
 
 PAGES: Final = (
-    Page("users", ops.Clusters.list, _users, TENANT, is_scope_optional=True),
+    Page("users", ops.ANY_ROLE, _users, TENANT, is_scope_optional=True),
     Page("user", ops.ANY_ROLE, _user, TENANT, is_scope_optional=True),
 )
 ACTIONS: Final = (

@@ -297,6 +297,7 @@ async def test_an_expired_token_is_refused_and_a_revoked_one_ends_its_session(wo
     async with Visitor(world.consoles[0]) as visitor:
         page = await visitor.sign_in(token=key.sign({"sub": "root", "exp": time.time() - 3_600}))
         assert page.status == 403 and "expired" in page.text
+        assert "Ask an administrator" not in page.text
         token = key.sign({"sub": "root", "jti": "lost"})
         assert "Signed in as root" in (await visitor.sign_in(token=token)).text
         await world.client.admin.access.revoke_token(token_id(token))

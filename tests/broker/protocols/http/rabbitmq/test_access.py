@@ -1,5 +1,6 @@
 """Logins, users, and what each caller sees. `tests/broker/access/test_matrix.py` has each route."""
 
+import asyncio
 import json
 import logging
 from base64 import b64encode
@@ -7,6 +8,7 @@ from hashlib import sha256
 
 import pytest
 
+from broker.service.administration.operations import Tenants
 from magnetar.admin.acl_values import PatternPermission
 from tests.broker.protocols.amqp.conftest import Inbox
 from tests.broker.protocols.http.rabbitmq.conftest import Api, ours, token
@@ -126,3 +128,23 @@ def test_pages_of_other_sites_cannot_use_the_api(api):
     assert api("POST", path, EMPTY, Origin="https://example.com").status == 403
     assert api("GET", "overview", Sec_Fetch_Site="cross-site").status == 403
     assert api("POST", path, EMPTY, Content_Type="text/plain").status == 415
+
+
+@pytest.mark.parametrize("tags", [["administrator", "monitoring"], ["monitoring"], []])
+def test_an_administrator_changes_its_own_password_and_tags_in_one_call(
+    api, shop, tags, monkeypatch
+):
+    path, read = f"users/t{api.host}%2Fann", Tenants.administrators
+
+    async def slowly(*args):  # the broker's cache has the new password by then
+        await asyncio.sleep(0.2)
+        return await read(*args)
+
+    monkeypatch.setattr(Tenants, "administrators", slowly)
+
+    assert shop("PUT", path, {"password_hash": hashed("new"), "tags": tags}).status == 204
+
+    assert api.get(path)["tags"] == tags
+    renewed = shop.as_user((f"t{api.host}/ann", "new"))
+    eventually_blocking(lambda: renewed("GET", "queues/@").status == (200 if tags else 401))
+    assert api("DELETE", path).status == 204  # an export refuses two passwords for one name
