@@ -648,7 +648,7 @@ def _outside_own_tenant(
     refused = f"role {principal.role!r} may not do {operation} on {resource}"
     if resource.tenant == principal.tenant:
         return NotPermitted(f"{refused}, which is for superusers; ask the cluster's operator")
-    remedy = "use a user of the cluster"
+    remedy = "ask a superuser" if need is Need.CLUSTER else "use a user of the cluster"
     if need is not Need.CLUSTER and resource.namespace:
         remedy = "use a namespace of that tenant, or a user of the cluster"
     return NotPermitted(

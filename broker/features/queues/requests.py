@@ -242,6 +242,17 @@ class ExchangeRequests:
             item.check()
         self.check_level("the policies and defaults of queues")
 
+    async def check_policies_deletable(self, principal: Principal, namespace: str) -> None:
+        """Refuse to delete a namespace's topology if the caller may not remove its policies."""
+        if await self._access.allows(principal, SET_LIMITS, Resource()):
+            return
+        policies = (await self._declared(namespace)).policies.by_key.values()
+        if protected := [one.name for one in policies if one.is_operator]:
+            raise NotPermitted(
+                f"role {principal.role!r} may not make this deletion in {namespace}, since that"
+                f" would remove the operator policy {min(protected)!r}; a superuser has to do it"
+            )
+
     async def set_policy(
         self, principal: Principal, namespace: str, item: Policy | Defaults, *, remove: bool = False
     ) -> None:

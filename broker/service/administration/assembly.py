@@ -16,7 +16,7 @@ from broker.access.rules import (
     SET_RATES,
     Resource,
 )
-from broker.api.requests import SYSTEM
+from broker.api.requests import SYSTEM, NotPermitted
 from broker.peers.links import PeerLinks
 from broker.peers.sharing import Sharing
 from broker.service.administration.backups.operations import Backups
@@ -292,12 +292,19 @@ def administration_of(
 async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
     """Refuse the policies that the caller may not change, or that older brokers would ignore."""
     principal = require_principal()
-    if RATE_POLICIES.intersection(names):
-        await broker.permit(principal, SET_RATES, Resource())
-    if ISOLATION_POLICIES.intersection(names):
-        await broker.permit(principal, SET_ISOLATION, Resource())
-    if LIMIT_POLICIES.intersection(names):
-        await broker.permit(principal, SET_LIMITS, Resource())
+    for operation, policies in (
+        (SET_RATES, RATE_POLICIES),
+        (SET_ISOLATION, ISOLATION_POLICIES),
+        (SET_LIMITS, LIMIT_POLICIES),
+    ):
+        if protected := sorted(policies.intersection(names)):
+            try:
+                await broker.permit(principal, operation, Resource())
+            except NotPermitted:
+                raise NotPermitted(
+                    f"role {principal.role!r} may not change {', '.join(protected)}: {operation} is"
+                    " for superusers; leave it unchanged, or ask a superuser"
+                ) from None
     if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
         raise NotSupported(
             "cannot set a minimum compaction lag during an upgrade, because older brokers would"

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
+from broker.access.context import require_principal
 from broker.access.control import AccessControl
+from broker.api.internal_topics import TOPOLOGY_TOPIC
 from broker.api.requests import SYSTEM, NotServing
 from broker.service.administration.cluster.inspection import Inspection
 from broker.service.administration.interface import (
@@ -161,6 +163,12 @@ class Routing:
 
     def format_level(self) -> int:
         return self._broker.format_level()
+
+    async def check_policies_deletable(self, topic: TopicName) -> None:
+        """Raise NotPermitted if the topic stores policies that the caller may not remove."""
+        if topic.local == TOPOLOGY_TOPIC:
+            namespace = f"{topic.tenant}/{topic.namespace}"
+            await self._broker.exchanges.check_policies_deletable(require_principal(), namespace)
 
     async def names(self, topic: str) -> list[TopicName]:
         """Return the names of the topic's partitions, in order.

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeVar
 
 from broker.access.context import require_principal
-from broker.access.rules import Resource, namespace_resource
+from broker.access.rules import SET_LIMITS, Resource, namespace_resource
 from broker.features.queues.routing.matchers import weight_of
 from broker.features.queues.routing.names import named_topic, topology_topic
 from broker.features.queues.routing.policies import MAX_POLICIES, QUORUM, Defaults, Policies, Policy
@@ -220,7 +220,7 @@ class Plan:
         before = {phase: len(steps) for phase, steps in self.steps.items()}
         self._final_policies[name] = found.policies
         if may_set:
-            self._policies(name, wanted, found)
+            await self._policies(name, wanted, found)
         if (final := self._final_policies[name]) is not found.policies:
             describe = partial(self._effects.of_queues, name, [*found.queues.values()], final)
             self._descriptions.append(Step(f"policies of {name}", describe))
@@ -246,19 +246,25 @@ class Plan:
             count = self._new_topics[tenant] + await self._catalog.count_of_tenant(tenant)
             _check_room("topics in the tenant", count, limit, "max_topics")
 
-    def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
+    async def _policies(self, name: str, wanted: NamespaceDefinitions, found: Topology) -> None:
         stored = found.policies
         keys = {*stored.by_key, *((one.is_operator, one.name) for one in wanted.policies)}
         if len(keys) > MAX_POLICIES:
             raise InvalidArgument(f"it would have {len(keys):,} policies; use {MAX_POLICIES:,}")
         phase = Phase.LATE_POLICIES if found.queues else Phase.POLICIES
         unique = _unique(wanted.policies, lambda x: (x.name, x.is_operator))
+        may_limit = await self._access.allows(self._caller, SET_LIMITS, Resource())
         for one in sorted(unique, key=lambda x: (x.is_operator, -x.priority, x.name)):
             what = f"policy {quoted(one.name)} in {name}"
             with about(what):
                 rules = one.pattern, one.apply_to, one.priority, encode_table(one.definition)
             policy = Policy(one.name, one.is_operator, *rules)
-            if (before := stored.by_key.get((one.is_operator, one.name))) != policy:
+            if (before := stored.by_key.get((one.is_operator, one.name))) == policy:
+                continue
+            if one.is_operator and not may_limit and not self._is_strict:
+                wanted.policies = [other for other in wanted.policies if other != one]
+                self._definitions.leave_out(f"operator {what}: import it as a superuser")
+            else:
                 self._set_policy(phase, what, name, policy)
                 self._definitions.notes += [f"{what} replaces one of that name"] if before else []
         self._defaults(name, wanted, stored.defaults, phase)

@@ -37,6 +37,7 @@ class NamespaceDeletion:
         topics = await self._broker.catalog.partitions_by_topic(tenant, namespace)
         internal = await self._broker.internal_topics.among(topics)
         full = f"{tenant}/{namespace}"
+        await self._broker.exchanges.check_policies_deletable(require_principal(), full)
         queues = await self._deletable_queues(full) if with_queues else {}
         await self._tenants.check_deletable(tenant, namespace, {*internal, *queues})
         names = sorted(map(TopicName.parse, internal), key=_order)

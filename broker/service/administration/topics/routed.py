@@ -257,6 +257,7 @@ class Topics:
         name = TopicName.parse(topic)
         if not allow_internal:
             await self._catalog.internal.refuse("delete", name)
+        await self._routing.check_policies_deletable(name)
         if name.partition >= 0:
             raise InvalidArgument(
                 f"cannot delete {name.full}: it is a partition; delete {name.base.full}, or"
