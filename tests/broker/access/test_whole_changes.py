@@ -55,3 +55,17 @@ async def test_no_subscription_expires_if_one_may_not(node, refused):
         assert (await send(node, "POST", path), await backlogs()) == (403, [1, 1])
         refused.clear()
         assert (await send(node, "POST", path), await backlogs()) == (204, [0, 0])
+
+
+async def test_a_virtual_host_keeps_its_queues_if_the_topic_of_one_may_not_be_deleted(
+    node, refused
+):
+    queue = "/api/queues/shop%2Fsales/orders"
+    assert await send(node, "PUT", queue, {"durable": True}) == 201
+    refused.add(("topics.delete", ORDERS, ""))
+
+    assert await send(node, "DELETE", "/api/vhosts/shop%2Fsales") == 401
+
+    assert await send(node, "GET", queue) == 200
+    refused.clear()
+    assert await send(node, "DELETE", "/api/vhosts/shop%2Fsales") == 204

@@ -71,6 +71,7 @@ class NamespaceDeletion:
             await self._broker.access.check(principal, "queues.delete", resource)
             if queue.incarnation:
                 continue
+            await require(Topics.delete, Resource.named(topic=topic))
             with suppress(TopicNotFound):
                 found = (await self._topics.stats(topic)).subscriptions
                 if others := {one.name for one in found} - {SUBSCRIPTION}:
