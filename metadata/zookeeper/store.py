@@ -97,6 +97,7 @@ _ERRORS: Final[tuple[tuple[type[Exception], type[MagnetarError]], ...]] = (
     (kazoo_errors.SessionExpiredError, SessionExpired),
     (kazoo_errors.NoAuthError, Unauthorized),
     (kazoo_errors.AuthFailedError, Unauthorized),
+    (kazoo_errors.SessionClosedRequireSaslError, Unauthorized),
     (kazoo_errors.QuotaExceededError, QuotaExceeded),
 )
 _REMEDIES: Final[dict[type[MagnetarError], str]] = {

@@ -224,3 +224,14 @@ async def test_a_chroot_opens_below_a_closed_node(server: ZooKeeperServer) -> No
 
     async with session(server.address, "/shared/ours", OURS) as store:
         await store.create("/b/c", (await store.get("/a")).value)
+
+
+async def test_a_zookeeper_that_requires_a_login_is_not_taken_for_absent(tmp_path: Path) -> None:
+    required = ["-Dzookeeper.sessionRequireClientSASLAuth=true"]
+    server = ZooKeeperServer(tmp_path, (OURS,), java_options=required)
+    server.start()
+    try:
+        with pytest.raises(Unauthorized, match="--metadata-credentials"):
+            await ZooKeeperStore.connect(server.address, "/magnetar")
+    finally:
+        server.kill()
