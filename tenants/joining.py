@@ -62,12 +62,18 @@ async def _accepts_tenant(
     store: MetadataStore, tenant: str, their_roles: Stamped | None, peer: str
 ) -> bool:
     record, _ = await TenantRepository(store).get(tenant)
+    namespaces = await NamespaceRepository(store).list(tenant)
+    for namespace in namespaces:  # it has asked, although its own round has not run yet
+        with suppress(NotFound):
+            found, _ = await NamespaceRepository(store).get(tenant, namespace)
+            if peer in cluster_names(found.policies.get("replication_clusters", "")):
+                return True
     if record.allowed_clusters or tenant != DEFAULT_TENANT:
         return peer in record.allowed_clusters
     # Every cluster has this tenant, so it is unrelated only if it is in use under other roles.
     if (their_roles.value if their_roles else "null") == json.dumps(record.admin_roles or None):
         return True
-    for namespace in await NamespaceRepository(store).list(tenant):
+    for namespace in namespaces:
         if await _is_in_use(store, tenant, namespace):
             return False
     return not record.admin_roles

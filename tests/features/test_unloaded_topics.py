@@ -88,7 +88,7 @@ async def test_a_dead_consumers_backlog_is_reported_once_and_loads_nothing(clust
 
 
 async def test_a_backlog_that_lacks_some_partitions_is_given_as_a_minimum(cluster, monkeypatch):
-    for module in ("local_inspection", "diagnosis"):
+    for module in ("cluster.local_inspection", "diagnosis.operations"):
         monkeypatch.setattr(f"broker.service.administration.{module}.MAX_SUSPECTS", 1)
     async with client_of(cluster) as client:
         await client.admin.topics.create(TOPIC, partitions=3)

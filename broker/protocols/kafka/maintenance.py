@@ -89,7 +89,7 @@ class Maintenance:
         try:
             async with client.context.administration.request(
                 client.principal,
-                ops.Tenants.change_topic_policies,
+                ops.Tenants.change_replication_factor,
                 as_cluster(client, ALTER),
                 audit=None,
             ) as api:
@@ -123,7 +123,7 @@ class Maintenance:
                 action = f"set the replication factor of {topic.name.full} to {factor}"
                 with audited(client.principal, action):
                     changes = await replicas.changes_for_factor(api, factor, policies)
-                    await api.tenants.change_topic_policies(topic.name, changes)
+                    await api.tenants.change_replication_factor(topic.name, changes)
         except FAILURES as error:
             for result in results.partitions:
                 if not result.error:

@@ -54,7 +54,7 @@ async def test_the_gateways_requests_and_producers():
 async def test_administration_calls():
     limits = BrokerLimits(administration=AdministrationLimits(calls=16))
     async with world() as made, AsyncExitStack() as stack:
-        administration = Administration((await made.broker(limits=limits)).broker, None)
+        administration = Administration((await made.broker(limits=limits)).broker, None, None)
 
         async def call(tenant: str, _: int) -> None:
             request = administration.request(

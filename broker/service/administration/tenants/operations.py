@@ -31,6 +31,10 @@ def _namespace(tenant: str, name: str) -> Resource:
     return Resource(tenant, name)
 
 
+def _namespace_of(topic: TopicName) -> Resource:
+    return Resource(topic.tenant, topic.namespace)
+
+
 def on_topic(topic: TopicName) -> Resource:
     return Resource.of(topic)
 
@@ -68,6 +72,10 @@ class Tenants(TenantAdministration):
         TenantAdministration.change_namespace_policies
     )
     change_topic_policies = changes("policies.set", on=on_topic)(
+        TenantAdministration.change_topic_policies
+    )
+    # As in Kafka, it needs a right on the cluster, which is the namespace, and none on the topic.
+    change_replication_factor = changes("policies.set", on=_namespace_of)(
         TenantAdministration.change_topic_policies
     )
     create_topic_with_policies = changes("policies.set", on=on_topic)(

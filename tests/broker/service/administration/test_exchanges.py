@@ -137,12 +137,13 @@ async def test_dead_letters_that_have_to_wait_are_visible(nodes, boss):
 
 async def test_rest(nodes, boss, caplog):
     caplog.set_level(logging.INFO)
-    headers = {"Authorization": bearer("boss")}
-    async with aiohttp.ClientSession(f"http://{nodes[1].admin_address}", headers=headers) as http:
+    async with aiohttp.ClientSession(f"http://{nodes[1].admin_address}") as http:
 
-        async def call(method, kind, path="", **body):
+        async def call(method, kind, path="", role="boss", **body):
             url = f"/admin/v2/{kind}/shop/sales{path}"
-            async with http.request(method, url, json=body or None) as reply:
+            async with http.request(
+                method, url, json=body or None, headers={"Authorization": bearer(role)}
+            ) as reply:
                 return reply.status, await reply.json(content_type=None)
 
         assert (await call("PUT", "exchanges", "/f", type="fanout"))[0] == 204
@@ -163,12 +164,15 @@ async def test_rest(nodes, boss, caplog):
         for kind, count in [("exchanges", 8), ("queues", 2), ("bindings", 2)]:
             assert len((await call("GET", kind))[1][kind]) == count
         policy = {"pattern": "^c", "definition": {"max-length": 9}, "applyTo": "queues"}
-        assert (await call("PUT", "queue-policies", "/p?isOperator=true", **policy))[0] == 204
+        for role, status in ("boss", 403), ("root", 204):
+            assert (await call("PUT", "queue-policies", "/p?isOperator=true", role, **policy))[
+                0
+            ] == status
         listed = policy | {"name": "p", "priority": 0, "isOperator": True}
         assert await call("GET", "queue-policies") == (200, [listed | {"matchedQueues": 1}])
         assert (await call("GET", "queues", "/c%2Fd"))[1]["queue"]["operatorPolicy"] == "p"
         assert (await call("DELETE", "queue-policies", "/p"))[0] == 404
-        assert (await call("DELETE", "queue-policies", "/p?isOperator=true"))[0] == 204
+        assert (await call("DELETE", "queue-policies", "/p?isOperator=true", "root"))[0] == 204
         assert (await call("PUT", "queue-defaults", deliveryLimit=20))[0] == 204
         assert (await call("GET", "queue-defaults"))[1]["deliveryLimit"] == 20
         assert (await call("DELETE", "queues", "/c%2Fd?ifEmpty=true"))[0] == 409
