@@ -126,7 +126,8 @@ async def _records(tenant: SampleTenant, folder: str) -> dict[str, bytes]:
 def _add_record(state: State, name: str, kind: str, record: bytes) -> None:
     state.add(name, kind, True)
     for key, value in json.loads(record).items():
-        if key not in ("v", "name", "tenant", "created_ms"):
+        # The last two are written in the background, when settings are sent to a peer.
+        if key not in ("v", "name", "tenant", "created_ms", "shared", "shared_with"):
             state.add(f"{name} {key}", _FIELDS.get(key, key), value, name)
 
 

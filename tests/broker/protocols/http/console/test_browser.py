@@ -155,7 +155,7 @@ async def test_a_delivery_time_in_the_past_needs_a_confirmation(world: World, us
 @extended
 async def test_a_policy_is_edited_and_inherited(world: World, user: User) -> None:
     topic, field = await world.topic(), "//input[@id='max_producers_per_topic']"
-    await user.sign_in(world, tenant_of(topic), "namespace", namespace=namespace_of(topic))
+    await user.sign_in(world, "root", "namespace", namespace=namespace_of(topic))
     await user.follow("Policies")
     await user.browser.type(field, "7x")
     await user.press("Save policies")

@@ -123,12 +123,12 @@ async def test_unroutable_messages_lead_to_the_wrong_binding(all_ports: World, u
 
 @browser
 async def test_a_policy_is_set_after_a_question_and_deleted(all_ports: World, user: User) -> None:
-    space, queues = namespace_of(topic := await all_ports.topic()), all_ports.client.admin.queues
+    space, queues = namespace_of(await all_ports.topic()), all_ports.client.admin.queues
     async with channel_of(all_ports, space) as channel:
         for name in ("jobs-1", "jobs-2", "other"):
             await channel.queue_declare(name, durable=True)
         await channel.send("jobs-1", 3)
-    await user.sign_in(all_ports, tenant_of(topic), "queues", namespace=space)
+    await user.sign_in(all_ports, "root", "queues", namespace=space)
     await user.follow("Queue policies")
     await user.enter("Name", "short")
     await user.enter("Pattern", "^jobs")
