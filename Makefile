@@ -160,8 +160,8 @@ docs: .venv/.docs-set-up ## Build the documentation site in build/docs; a broken
 	@echo "open build/docs/index.html"
 
 PACKAGES ?= dist
-packages: $(installed) ## Build the packages for pip in dist/, or in PACKAGES=FOLDER
-	@$(python) -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) . deploy/magnetar-server
+packages: $(installed) ## Build the wheel and the source package in dist/, or in PACKAGES=FOLDER
+	@$(python) -m pip wheel --quiet --no-deps --wheel-dir $(PACKAGES) .
 	@$(python) -c 'from setuptools import build_meta; build_meta.build_sdist("$(PACKAGES)")' >/dev/null
 
 images: ## Build the container images

@@ -15,9 +15,10 @@ fi
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto \
   --python_out=client --grpc_python_out=client --mypy_out=client --mypy_grpc_out=client \
-  proto/magnetar/wire/*.proto
+  proto/magnetar/wire/broker.proto proto/magnetar/wire/messaging.proto
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
-  --proto_path=proto --python_out=client --mypy_out=client proto/magnetar/entry/*.proto
+  --proto_path=proto --python_out=client --mypy_out=client proto/magnetar/entry/*.proto \
+  proto/magnetar/wire/admin.proto
 PATH="$plugins:$PATH" "$python" -m grpc_tools.protoc \
   --proto_path=proto --python_out=. --mypy_out=. proto/broker/protocols/*/*.proto \
   proto/broker/cluster/links/*.proto proto/broker/features/mqtt/*.proto

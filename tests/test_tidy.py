@@ -102,17 +102,6 @@ def _requirements(project: Path) -> dict[str, str]:
     return dict(re.split(r"(?=[=<>])", text, maxsplit=1) for text in listed)
 
 
-def test_the_servers_former_distribution_brings_this_version() -> None:
-    source = (REPOSITORY / "client/magnetar/__init__.py").read_text()
-    former = REPOSITORY / "deploy/magnetar-server/pyproject.toml"
-
-    found = re.search(r'__version__ = "([^"]+)"', source)
-
-    assert found is not None
-    assert tomllib.loads(former.read_text())["project"]["version"] == found[1]
-    assert _requirements(former) == {"magnetar[server]": f"=={found[1]}"}
-
-
 def test_what_generated_code_refuses_is_not_installed() -> None:
     wire = REPOSITORY / "client/magnetar/wire"
     protobuf = re.search(

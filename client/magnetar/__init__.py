@@ -55,8 +55,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from magnetar._legacy_imports import install_legacy_imports
-
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduleOutcome
     from magnetar.authentication import AuthenticationBasic, AuthenticationTLS, AuthenticationToken
@@ -204,6 +202,3 @@ def __getattr__(name: str) -> Any:
     value = getattr(import_module(f"magnetar.{module}"), name)
     globals()[name] = value
     return value
-
-
-install_legacy_imports()

@@ -1,7 +1,5 @@
 """The sockets, disks and object stores of servers, which the simulator replaces.
 
-Modules that `magnetar._legacy_imports` lists import each other by relative names.
-
 - `tcp`: framed connections over TCP.
 - `ports`: opens listening sockets, and explains why a port cannot be opened.
 - `tls`: the TLS configuration of a server, reloaded when its certificate changes.

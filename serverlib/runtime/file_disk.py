@@ -26,8 +26,7 @@ from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
 from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
-
-from .file_reads import FileReads, read_fully
+from serverlib.runtime.file_reads import FileReads, read_fully
 
 _MAX_VECTOR: Final = 1024  # IOV_MAX of Linux and macOS
 _LOCK_NAME: Final = ".lock"

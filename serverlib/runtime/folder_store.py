@@ -19,8 +19,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from magnetar.runtime.file_sync import sync_data, sync_folder
-
-from .object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
+from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
 
 THREADS: Final = 8
 UNFINISHED: Final = ".unfinished"

@@ -20,8 +20,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from magnetar.errors import InvalidArgument
-
-from .object_store import (
+from serverlib.runtime.object_store import (
     PARTS_IN_FLIGHT,
     ObjectInfo,
     ObjectNotFound,
@@ -31,7 +30,7 @@ from .object_store import (
     check_key,
     upload_part_bytes,
 )
-from .s3_keys import KeySource, S3Keys
+from serverlib.runtime.s3_keys import KeySource, S3Keys
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta

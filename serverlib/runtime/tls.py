@@ -18,8 +18,7 @@ from typing import Final
 from magnetar.enums import TlsMode
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.pem import key_kind, load_pair, read_certificates
-
-from .log_throttle import LogThrottle
+from serverlib.runtime.log_throttle import LogThrottle
 
 _OTHER_HOST: Final = (62, 64)
 _OUT_OF_DATE: Final = (9, 10)

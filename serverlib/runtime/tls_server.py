@@ -16,9 +16,8 @@ from typing import Final
 
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.runtime.network import Address
-
-from .log_throttle import LogThrottle
-from .ports import Sockets, open_sockets
+from serverlib.runtime.log_throttle import LogThrottle
+from serverlib.runtime.ports import Sockets, open_sockets
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 MAX_HANDSHAKES: Final = 1_024

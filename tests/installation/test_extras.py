@@ -56,9 +56,11 @@ assert f"{0xABC:032x}" in message.properties["traceparent"]
 """
 S3 = f"""
 import asyncio
-from magnetar.runtime.object_store import put_bytes
-from magnetar.runtime.s3_keys import S3Keys
-from magnetar.runtime.s3_store import Bucket, S3Store
+from magnetar.cli.server_packages import FOLDER
+sys.path.insert(0, str(FOLDER))
+from serverlib.runtime.object_store import put_bytes
+from serverlib.runtime.s3_keys import S3Keys
+from serverlib.runtime.s3_store import Bucket, S3Store
 
 async def main():
     keys = S3Keys({KEYS.key_id!r}, "secret")

@@ -33,11 +33,6 @@ MANUAL = (REPOSITORY / "docs/operating/installing.md").read_text()
 INSTALL_FROM_CLONE, OTHER_CLIENTS = re.findall(r'^ +pip install "?([^"\n]+)', README, re.M)
 INSTALL_SERVERS, INSTALL_CLIENT = re.findall(r'pip install "(magnetar.* @ git.+)"', MANUAL)
 HOST_IN_MANUAL = "https://git.example.com/"
-FORMER_METADATA = """Metadata-Version: 2.1
-Name: magnetar-server
-Version: 0.1.0
-Requires-Dist: magnetar==0.1.0
-"""
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -178,33 +173,3 @@ def test_the_source_package_builds_the_same_wheel(packages: Path, tmp_path: Path
 
     with zipfile.ZipFile(wheel_of(packages)) as one, zipfile.ZipFile(wheel_of(tmp_path)) as other:
         assert sorted(one.namelist()) == sorted(other.namelist())
-
-
-def test_an_upgrade_leaves_nothing_of_the_former_servers(
-    environment: Environment, packages: Path
-) -> None:
-    """Before 0.2, the servers were a separate distribution with top-level packages."""
-    site = environment.site_packages
-    about = site / "magnetar_server-0.1.0.dist-info"
-    about.mkdir()
-    (about / "METADATA").write_text(FORMER_METADATA)
-    (about / "INSTALLER").write_text("pip\n")
-    (about / "entry_points.txt").write_text(
-        "[magnetar.commands]\nserver = server.commands:register\n"
-    )
-    files = [f"{name}/__init__.py" for name in SERVER_PACKAGES]
-    for file in files:
-        (site / file).parent.mkdir()
-        (site / file).write_text("raise SystemExit('the former one')")
-    listed = [*files, *(f"{about.name}/{file.name}" for file in about.iterdir())]
-    (about / "RECORD").write_text("".join(f"{file},,\n" for file in listed))
-    wheel = wheel_of(packages)
-
-    environment.install("--upgrade", f"magnetar[server] @ {wheel.as_uri()}")
-    with environment.standalone():
-        environment.run("magnetar", "produce", "greetings", "-m", "hello")
-    environment.install("--upgrade", "--find-links", str(packages), "magnetar-server")
-
-    assert [name for name in SERVER_PACKAGES if (site / name / "__init__.py").exists()] == []
-    with environment.standalone() as url:
-        use(environment, url)

@@ -21,6 +21,5 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `printing`: prints tables, records, JSON and YAML.
 - `terminal`: escapes control characters in the output.
 - `completion`: shell completion of names, such as topic names.
-- `plugins`: loads commands that other Python packages provide.
 - `server_packages`: puts the server code on the import path when a server command runs.
 """

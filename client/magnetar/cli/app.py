@@ -49,7 +49,6 @@ from magnetar.cli.parsing.empty_names import refuse_empty_names
 from magnetar.cli.parsing.option_order import reordered
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.words import canonical_spelling
-from magnetar.cli.plugins import add_plugins
 from magnetar.cli.resources import commands as resources
 from magnetar.cli.terminal import guarded_output
 from magnetar.cli.usage_hints import UsageError, add_hint
@@ -234,7 +233,6 @@ add_cluster_tools(app)
 add_offline_tools(app)
 app.command("restore")(restore.restore)
 app.add_typer(ledger_tools.app, name="ledger")
-add_plugins(app)
 
 
 def _log_retries() -> None:

@@ -3,7 +3,7 @@
 Its schema is in `proto/magnetar/wire`.
 
 - `broker_pb2`, `broker_pb2_grpc`: generated from `broker.proto`, the messaging API.
-- `admin_pb2`, `admin_pb2_grpc`: generated from `admin.proto`, the administration API.
+- `admin_pb2`: generated from `admin.proto`, the administration API.
 - `messaging_pb2`, `messaging_pb2_grpc`: generated from `messaging.proto`, for other languages.
 - `frames`: faster, hand-written protobuf codecs for the frames that carry messages.
 - `multiplex`: many streams in one call, each with its own flow control.
