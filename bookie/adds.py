@@ -100,7 +100,7 @@ class Adds:
         count = len(records.headers)
         request = _Request(count, on_done)
         while (number := request.number) < count:
-            _, _, more, length, ledger_id, entry_id, _, _, _ = records.headers[number]
+            _, _, extra_entries, length, ledger_id, entry_id, _, _, _ = records.headers[number]
             try:
                 status = self._examine(records, request)
             except (CorruptRecord, DiskFailure) as error:
@@ -111,13 +111,13 @@ class Adds:
                 request.offset += RECORD_HEADER_BYTES + length
             if status is not None:
                 if status is not Status.OK:
-                    self._counters.adds_refused += more + 1
+                    self._counters.adds_refused += extra_entries + 1
                 request.settle(number, 1, status)
 
     def _examine(self, records: AddRecords, request: _Request) -> Status | None:
         """Handle the request's next add. Return its status, or None if it gets that later."""
         number = request.number
-        _, _, more, length, ledger_id, entry_id, _, _, _ = records.headers[number]
+        _, _, extra_entries, length, ledger_id, entry_id, _, _, _ = records.headers[number]
         flags = records.flags[number]
         if not self._pending.accepting:
             return Status.UNKNOWN
@@ -129,10 +129,10 @@ class Adds:
                 return Status.FENCED
             if ledger.latest_state.deleted:
                 return Status.NO_LEDGER
-        if entry_id <= ledger.highest or (more and not self._states.allows_groups()):
+        if entry_id <= ledger.highest or (extra_entries and not self._states.allows_groups()):
             add = records.request(number, request.offset)
             on_done = partial(request.settle, number, 1)
-            if more:
+            if extra_entries:
                 self._store_singly(add, on_done)
                 return None
             if (known := self._repeated(ledger, add, on_done)) is not _NEW:
@@ -195,7 +195,7 @@ class Adds:
         has_groups = self._table.node_state.has_groups
         offset = further_entries = tables_bytes = 0
         for number in range(start, min(len(headers), start + max_records)):
-            _, _, more, length, ledger_id, first, confirmed, _, _ = headers[number]
+            _, _, extra_entries, length, ledger_id, first, confirmed, _, _ = headers[number]
             ledger = loaded(ledger_id)
             end = offset + RECORD_HEADER_BYTES + length
             if ledger is None or (
@@ -205,16 +205,16 @@ class Adds:
                     or (ledger.fenced and ledger is not admitted)
                     or first <= ledger.highest
                     or end > max_bytes
-                    or (more and not has_groups)
+                    or (extra_entries and not has_groups)
                 )
             ):
                 break
             last = first
-            if more:
-                last = EntryId(first + more)
+            if extra_entries:
+                last = EntryId(first + extra_entries)
                 ledger.group_starts.append(first)
-                further_entries += more
-                tables_bytes += table_bytes(more + 1)
+                further_entries += extra_entries
+                tables_bytes += table_bytes(extra_entries + 1)
             record = ledger.recent[first] = batch, ledger, first, last, confirmed, offset, length
             if last > ledger.highest:
                 ledger.highest = last

@@ -143,7 +143,9 @@ class AddRecords:
 
     def request(self, number: int, offset: int) -> AddRequest:
         """Return a copy of the add with this number, whose record begins at `offset`."""
-        _, _, more, length, ledger_id, entry_id, confirmed, digest, _ = self.headers[number]
+        _, _, extra_entries, length, ledger_id, entry_id, confirmed, digest, _ = self.headers[
+            number
+        ]
         start = offset + RECORD_HEADER_BYTES
         return AddRequest(
             ledger_id=ledger_id,
@@ -153,7 +155,7 @@ class AddRecords:
             body=self.data[start : start + length].tobytes(),
             digest=digest,
             state=self.flags[number] & STATE_FLAG != 0,
-            count=more + 1,
+            count=extra_entries + 1,
         )
 
     def requests(self) -> Iterator[AddRequest]:
@@ -184,7 +186,9 @@ def decode_add_records(frame: memoryview) -> tuple[int, AddRecords]:
         if body > size_bytes:
             raise _invalid(f"record {number} is truncated")
         header = _unpack_header(data, start)
-        kind, stored_flags, more, length, ledger_id, entry_id, confirmed, digest, crc = header
+        kind, stored_flags, extra_entries, length, ledger_id, entry_id, confirmed, digest, crc = (
+            header
+        )
         if crc != crc32c(data[start : start + _CHECKED_BYTES]):
             raise _invalid(f"the header of record {number} has a wrong checksum")
         if kind != ADD_RECORD or stored_flags or not -1 <= confirmed < entry_id <= _MAX_ENTRY_ID:
@@ -194,11 +198,13 @@ def decode_add_records(frame: memoryview) -> tuple[int, AddRecords]:
             )
         end = body + length
         # This is `entry_digest`, without the cost of its call.
-        place = crc32c(_pack_place(ledger_id, entry_id, confirmed, length), more)
+        place = crc32c(_pack_place(ledger_id, entry_id, confirmed, length), extra_entries)
         if digest != crc32c(data[body:end], place):
             all_flags[number] |= BAD_DIGEST_FLAG
-        elif more and group_count(data[body:end]) != more + 1:
-            raise _invalid(f"the group in record {number} does not have {more + 1} entries")
+        elif extra_entries and group_count(data[body:end]) != extra_entries + 1:
+            raise _invalid(
+                f"the group in record {number} does not have {extra_entries + 1} entries"
+            )
         headers.append(header)
     if end != size_bytes:
         raise _invalid(f"expected {end} bytes of records, got {size_bytes}")

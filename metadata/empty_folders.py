@@ -28,7 +28,7 @@ PAUSE_S: Final = 1.5
 MAX_PAUSE_S: Final = 600.0
 NAMES_PER_ROUND: Final = 128
 MAX_WAITING: Final = 100_000
-"""The folders of further tenants and namespaces stay."""
+"""Beyond this many waiting names, new ones are ignored."""
 
 _log = logging.getLogger(__name__)
 

@@ -50,7 +50,10 @@ class ObjectCheck:
 
     async def _confirmed_problem(self, topic: str, info: LedgerInfo) -> str:
         """The record is read last, because an object is deleted only after it has changed (O3)."""
-        if not (problem := await self._problem(info) and await self._problem(info)):
+        problem = await self._problem(info)
+        if problem:  # it counts only if a second read shows it too
+            problem = await self._problem(info)
+        if not problem:
             self.intact += 1
             return ""
         if await self._store.check_marker():

@@ -59,4 +59,9 @@ async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Count
 
 
 def total(calls: Counter[str], *prefixes: str) -> float:
+    """Sum the calls in folders, files or `file:function`s, which must exist."""
+    for prefix in prefixes:
+        path, _, function = prefix.partition(":")
+        found = (ROOT / path).exists() or any(ROOT.glob(f"{path}*"))
+        assert found and (not function or f"def {function}(" in (ROOT / path).read_text()), prefix
     return sum(number for name, number in calls.items() if name.startswith(prefixes))

@@ -26,7 +26,7 @@ from broker.topic.replication.value_replicator import (
     UNSUPPORTED,
     ValueReplicator,
 )
-from broker.topic.replication.withdrawn_ids import find_missing_ledgers, refuse_if_undecided
+from broker.topic.replication.withdrawn_ids import probe_restored_ledgers, refuse_if_undecided
 from broker.topic.schedule.core import NOTHING
 from broker.topic.schedule.records import decode_schedule_record
 from broker.topic.state.origin_map import Run, cluster_of, key_after, key_of, place_of
@@ -168,7 +168,7 @@ class Replicator:
         replica = self._replica
         refuse_if_undecided(replica)
         if not self._has_checked_ledgers:
-            await find_missing_ledgers(replica)
+            await probe_restored_ledgers(replica)
             self._has_checked_ledgers = True
         self._advance(Progress(await replica.first_ordinal()))
         await self._inspect_backlog()
@@ -389,7 +389,11 @@ class Replicator:
         if ordinal >= cursor.confirmed.ordinal:
             return PeerTrace(peer, "waiting", self.stats().waiting)
         from_latest = self._replica.topic.policies.replication_start is ReplicationStart.LATEST
-        if ordinal < cursor.check.start if cursor.check else cursor.dropped_messages or from_latest:
+        if cursor.check:
+            may_be_skipped = ordinal < cursor.check.start
+        else:
+            may_be_skipped = bool(cursor.dropped_messages) or from_latest
+        if may_be_skipped:
             return PeerTrace(
                 peer, "unknown", "replication began after this message, or dropped a later one"
             )

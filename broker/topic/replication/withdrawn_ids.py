@@ -48,7 +48,7 @@ def withdraw_at_load(replica: Replica) -> None:
     _withdraw(replica, sorted(found))
 
 
-async def find_missing_ledgers(replica: Replica) -> None:
+async def probe_restored_ledgers(replica: Replica) -> None:
     """Read the ledgers that a restore may lack, since a subscription can skip them unread."""
     log = replica.log
     if log.gaps.restored_below and isinstance(log.managed, ManagedLog):

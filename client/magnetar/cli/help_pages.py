@@ -1,4 +1,4 @@
-"""Lays out `--help`: commands by task, and only the variables that the general rule omits."""
+"""Lays out `--help`. It shows a variable only if its name does not follow from its option."""
 
 from __future__ import annotations
 

@@ -127,6 +127,12 @@ def test_a_saturated_topic_grows_onto_the_idle_brokers_and_shrinks_after_a_long_
     assert "for 200 s, its partitions together took at most 10%" in model.resizes[1].reason
 
 
+def test_a_quiet_topic_shrinks_only_to_its_lowest_number():
+    model = Model(lowest=3, highest=8, owners=["b0", "b1", "b2", "b3"] * 2)
+
+    assert model.run(1_000, lambda _: 0.01) == [3]
+
+
 def test_a_topic_that_is_busy_but_gets_all_it_needs_only_doubles():
     assert Model().run(2_000, lambda _: 0.85) == [2]
 

@@ -358,7 +358,7 @@ async def test_a_move_crosses_with_its_own_time_after_a_clock_ran_ahead(monkeypa
         assert first.deliver_at_ms == now_ms + hour_ms // 2
 
 
-def test_heartbeats_that_start_close_together_wake_at_one_time_and_never_at_once() -> None:
+def test_heartbeats_that_start_close_together_share_a_later_tick() -> None:
     assert {round(now_s + until_tick_s(now_s, 0.25), 6) for now_s in (9.9, 9.999, 10, 10.1)} == {
         10.25
     }
