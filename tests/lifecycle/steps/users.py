@@ -34,7 +34,8 @@ async def create_user(world: World, site: Site) -> None:
     password = _new_password(world, site)
     await site.admin.users.create(USER, password, tenant=TENANT, groups=[GROUP])
     world.accounts[site] = Account([password])
-    await _replace_intern(world, site)
+    if site in world.current_sites:  # otherwise it may lack the namespace
+        await _replace_intern(world, site)
 
 
 async def _replace_intern(world: World, site: Site) -> None:
