@@ -55,7 +55,7 @@ def reads(name: str, *, is_audited: bool = False) -> Callable[[Method], Method]:
         async def read(*args: Any, **kwargs: Any) -> Any:
             return await method(*args, **kwargs)
 
-        return _declared(read, Operation(name, is_audited), method)
+        return cast(Method, _declared(read, Operation(name, is_audited)))
 
     return declare
 
@@ -78,14 +78,14 @@ def changes(
             await require(change, on(**{one: given[one] for one in wanted & given.keys()}))
             return await method(*args, **kwargs)
 
-        return _declared(change, Operation(name, is_audited), method)
+        return cast(Method, _declared(change, Operation(name, is_audited)))
 
     return declare
 
 
-def _declared(wrapper: Any, operation: Operation, _like: Method) -> Method:
+def _declared(wrapper: Any, operation: Operation) -> object:
     wrapper.operation = operation_of(operation)
-    return cast(Method, wrapper)
+    return wrapper
 
 
 class Checks:

@@ -17,7 +17,7 @@ class TaskGroup(TyperGroup):
     """A command group whose help has a section for each task."""
 
     tasks: ClassVar[Mapping[str, Sequence[str]]]
-    """The commands under each heading. The remaining ones, such as a plug-in's, come last."""
+    """The commands under each heading. The remaining ones come last."""
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         left = {name: command for name, command in self.commands.items() if not command.hidden}

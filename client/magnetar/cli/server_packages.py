@@ -45,7 +45,7 @@ def load_server_packages() -> None:
     """
     require_libraries()
     for name, module in list(sys.modules.items()):
-        # Evict a plug-in's module of the same name. The plug-in keeps its own reference to it.
+        # Evict another module of the same name. Whoever imported it keeps its reference.
         if name.partition(".")[0] in SERVER_PACKAGES and not _is_ours(module):
             del sys.modules[name]
     sys.path.insert(0, str(FOLDER))
