@@ -181,6 +181,13 @@ ENDED_SESSIONS: Final = 16
 """The format version from which brokers store the console's sessions that have ended."""
 LEVEL: Final = 16
 """The newest format version that this release can read."""
+MINIMUM: Final = 15
+"""The oldest format version that this release writes, which is the previous release's newest."""
+MINIMUM_RELEASE: Final = "0.6"
+UPGRADE_REMEDY: Final = (
+    f"upgrade all servers to {MINIMUM_RELEASE} first, or stop all servers once and start them with"
+    " the new release"
+)
 
 NO_BOUND: Final = 1 << 30
 GONE_S: Final = 600.0
@@ -199,9 +206,9 @@ class HasLevel(Protocol):
 def common_level(processes: Iterable[HasLevel]) -> int:
     """Return the newest format version that all the given processes can read.
 
-    Returns FIRST_LEVEL if `processes` is empty.
+    The result is never below MINIMUM, even if `processes` is empty or has an older process.
     """
-    return min((process.level for process in processes), default=FIRST_LEVEL)
+    return max(MINIMUM, min((process.level for process in processes), default=MINIMUM))
 
 
 def entry_formats(level: int) -> int:
@@ -224,7 +231,7 @@ class SteadyLevel:
         self._level = self._last = NO_BOUND
         self._held_s = 0.0
         self._processes: tuple[HasLevel, ...] = ()
-        self._common = FIRST_LEVEL
+        self._common = MINIMUM
 
     def hold(self, level: int, gone_s: float) -> None:
         """Limit the format version to `level`, as if a process that reads only that version had
@@ -232,7 +239,7 @@ class SteadyLevel:
 
         The limit ends `GONE_S` seconds after that stop.
         """
-        self._level, self._last = level, NO_BOUND
+        self._level, self._last = max(level, MINIMUM), NO_BOUND
         self._held_s = self._clock.monotonic_s() - gone_s
 
     def update(self, processes: Collection[HasLevel]) -> int:
@@ -242,7 +249,7 @@ class SteadyLevel:
         The delay before the version increases is measured from that call.
         """
         if not processes:
-            return FIRST_LEVEL
+            return MINIMUM
         now_s = self._clock.monotonic_s()
         if self._last <= self._level:
             self._held_s = now_s  # no change since the last call
