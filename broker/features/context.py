@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from random import Random
 
@@ -26,8 +25,6 @@ class RequestContext:
     settings: BrokerSettings
     clock: Clock
     random: Random
-    level: Callable[[], int]
-    """Returns the newest version of the storage format that all brokers can read."""
     access: AccessControl
     reauthorizer: Reauthorizer
     resolver: PolicyResolver

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from typing import Final
@@ -15,13 +15,11 @@ from magnetar.errors import (
     IncompatibleSchema,
     InvalidArgument,
     NotFound,
-    NotSupported,
     ResourceNotFound,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.schema_info import PROTO_TEXT, SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
-from metadata.levels import SCHEMAS
 from metadata.partitioned_topics import PartitionedTopicRepository
 from metadata.restorations import Restorations
 from metadata.schemas import SchemaHistory, SchemaRepository, encode_history
@@ -44,20 +42,12 @@ class SchemaRegistry:
     raise MetadataError, and InvalidArgument for an invalid schema.
     """
 
-    def __init__(
-        self, store: MetadataStore, resolver: PolicyResolver, clock: Clock, level: Callable[[], int]
-    ) -> None:
+    def __init__(self, store: MetadataStore, resolver: PolicyResolver, clock: Clock) -> None:
         self._histories = SchemaRepository(store)
         self._topics = PartitionedTopicRepository(store)
         self._restorations = Restorations(store)
         self._resolver = resolver
         self._clock = clock
-        self.level = level
-
-    @property
-    def is_on(self) -> bool:
-        """False while a broker of an older release runs, which would not delete histories."""
-        return self.level() >= SCHEMAS
 
     async def history(self, topic: TopicName) -> SchemaHistory:
         """Read all versions of a topic's schema, including the deleted ones."""
@@ -90,11 +80,6 @@ class SchemaRegistry:
 
         `client` is the producer or consumer that brings the schema, or None for an administrator.
         """
-        if not self.is_on:
-            raise NotSupported(
-                "cannot register a schema: a broker runs a release without schemas; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
         schema, policies = normalized(schema), await self._resolver.resolve(topic)
         if known := _find((await self.history(topic)).current, schema):
             return known

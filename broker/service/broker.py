@@ -281,7 +281,7 @@ class Broker:
             await self.internal_topics.refuse("publish to", name)
         use = self.connections.use(principal, PRODUCE, Resource.of(name))
         known = None
-        if schema is not None and self.schemas.is_on:
+        if schema is not None:
             known = await self.schemas.check(name, schema, automatic=True)
         opened = await (self.parts.leaders.open if access.at_leader else self._locator.open)(name)
         forwards = is_forwarding(producer_name) and may_be_broker
@@ -298,7 +298,7 @@ class Broker:
         session.host, session.protocol = principal.host, principal.protocol
         if (client := principal.client) and client.protocol not in (HTTP, ROCKETMQ):
             session.client = client  # the gateway's producers serve many clients
-        if schema is not None and self.schemas.is_on:
+        if schema is not None:
             try:  # only now, so that a refused producer adds no version
                 known = known or await self.schemas.register(name, schema, principal)
             except BaseException:

@@ -197,7 +197,7 @@ class BrokerParts:
         self.level = SteadyLevel(clock)
         self.events = EventRecorder(store, clock, lambda: self._common_level() >= EVENTS)
         context.ledgers.broker_level = context.resolver.format_level = self._common_level
-        self.schemas = SchemaRegistry(store, context.resolver, clock, self._common_level)
+        self.schemas = SchemaRegistry(store, context.resolver, clock)
 
     def _build_topic_factory(self, context: BrokerContext) -> None:
         clock, settings, limits = context.clock, context.settings, context.settings.limits
@@ -432,7 +432,6 @@ class BrokerParts:
             settings=context.settings,
             clock=context.clock,
             random=context.random,
-            level=self._common_level,
             access=context.access,
             reauthorizer=self.reauthorizer,
             resolver=context.resolver,
@@ -462,7 +461,6 @@ class BrokerParts:
             context.settings.groups,
             context.clock,
             context.random,
-            requests.level,
             self.offset_mirror.wake,
         )
         self.features.add(Groups, lambda topic: Groups(topic, shared))
@@ -491,10 +489,9 @@ class BrokerParts:
             router,
             lambda: frozenset(one.incarnation for one in self.directory.all()),
             self.schemas.check_no_schema,
-            self._common_level,
         )
         self.features.add(Queues, lambda topic: Queues(topic, shared))
-        acceptor = QueueAcceptor(self.locator, self.topic_lifecycle, self._common_level)
+        acceptor = QueueAcceptor(self.locator, self.topic_lifecycle)
         self.link_server.register("namespace", acceptor.accept)
         self.features.add(MqttExchange, lambda topic: MqttExchange(topic, shared))
         self.link_server.register("joined_namespace", partial(accept_exchange_link, self.locator))
@@ -507,7 +504,6 @@ class BrokerParts:
             context.clock,
             context.random,
             counters,
-            self._common_level,
             self.schemas.check_no_schema,
             self.default_retention,
         )

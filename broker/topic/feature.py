@@ -79,11 +79,6 @@ class TopicFeature:
         return 0
 
     @property
-    def prevents_moving(self) -> bool:
-        """Whether moving the topic to balance the load would harm its clients."""
-        return False
-
-    @property
     def prevents_deletion(self) -> str:
         """What only a forced deletion may remove apart from its holds, as "it has ...", or ""."""
         return ""
@@ -99,8 +94,8 @@ class TopicFeature:
         """Start its work after recovery. This is not called if a request opens it later."""
 
     @staticmethod
-    def follows_peers(topic: Topic, level: int) -> bool:
-        """Return whether a peer's batch may start the feature, at the cluster's format level."""
+    def follows_peers(topic: Topic) -> bool:
+        """Return whether a peer's batch may start the feature."""
         return True
 
     async def expect_copy(self) -> None:
@@ -197,11 +192,11 @@ class TopicFeatures:
         """Pass a stored record to the feature that has registered it."""
         self.open(self._table.by_record[type(record)]).restore(record)
 
-    async def expect_copy(self, producer_name: str, level: int) -> None:
+    async def expect_copy(self, producer_name: str) -> None:
         """Start the feature, if any, that has written a replicated batch in its own cluster."""
         for feature in self._table.with_producers:
             is_own = producer_name.startswith(feature.producer_prefix)
-            if is_own and feature.follows_peers(self._topic, level):
+            if is_own and feature.follows_peers(self._topic):
                 await self.open(feature).expect_copy()
 
     def loaded(self) -> None:

@@ -426,7 +426,7 @@ class Topic:
 
     async def expect_copy(self, producer_name: str) -> None:
         """Let the features prepare for a peer's batch, before it is stored."""
-        await self.features.expect_copy(producer_name, self._site.level())
+        await self.features.expect_copy(producer_name)
 
     def entry_stored(self, size_bytes: int) -> None:
         """Handle an entry that was appended to the log because its delayed messages became due.

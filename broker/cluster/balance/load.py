@@ -134,8 +134,6 @@ def _moves_without_loss(topic: Topic) -> bool:
     the current producers, so the waiting producer could get access and lock them out.
     """
     state = topic.state
-    if any(one.prevents_moving for one in topic.features):
-        return False
     if state.access.waiting and state.access.state is AccessState.SHARED:
         return False
     return topic.memory is None and all(one.durable for one in state.subscriptions.values())

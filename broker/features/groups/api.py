@@ -35,7 +35,7 @@ class Problem(Enum):
     REBALANCING = "the group is rebalancing, and the member must join again"
     OTHER_KIND = (
         "the group has classic members that cannot be converted, because they need their own"
-        " assignor or a broker runs an older release; stop them first"
+        " assignor; stop them first"
     )
     SHARED = "the group is a share group; use another group.id"
     NOT_SHARED = "the group is a consumer group, not a share group; use another group.id"

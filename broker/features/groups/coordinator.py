@@ -61,7 +61,6 @@ from broker.topic.state.state_records import StateRecord
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from metadata.levels import CONVERTED_GROUPS, OFFSET_EXPIRY, REPLICATED_GROUPS
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
 
@@ -117,7 +116,6 @@ class GroupContext:
     limits: GroupLimits
     clock: Clock
     random: Random
-    level: Callable[[], int]
     on_commit: Callable[[], None]
     """Called when there are commits to mirror, or offsets to translate."""
 
@@ -167,7 +165,6 @@ class Coordinator:
         self._check_request(name, creates=True)
         new_id, topics = self._new_id(request.member.client_id), None
         if isinstance(self._group(name), AssignedGroup):
-            self._check_level(Problem.INCONSISTENT_PROTOCOL)
             topics = await find(topics_of([request.member]))
             self._check_request(name, creates=True)
         with self._response() as (future, respond):
@@ -262,17 +259,12 @@ class Coordinator:
         """Return the topics of a classic group. Raises GroupError if it cannot be converted."""
         if isinstance(group := self._group(name), AssignedGroup) or group.is_unused:
             return set()
-        self._check_level(Problem.OTHER_KIND)
         if (record := group.record()).members and record.protocol_type != CONSUMER:
             raise GroupError(Problem.OTHER_KIND)
         try:
             return topics_of(record.members)
         except GroupError:
             raise GroupError(Problem.OTHER_KIND) from None
-
-    def _check_level(self, problem: Problem) -> None:
-        if self._context.level() < CONVERTED_GROUPS:
-            raise GroupError(problem)
 
     def _converted_back(self, name: str, group: AssignedGroup) -> Group | AssignedGroup:
         """Convert a group back to a classic group if possible, and otherwise return it unchanged.
@@ -457,7 +449,7 @@ class Coordinator:
     def _of_client(self, name: str, commit: Commit, time_ms: int) -> Commit:
         """Return a client's commit with its time and source, and a new `reset_ms` if it rewinds."""
         before = self._store.latest(name, commit.partition)
-        if before is None or self._context.level() < REPLICATED_GROUPS:
+        if before is None:
             return commit._replace(time_ms=time_ms, reset_ms=0, source=Source.CLIENT)
         reset_ms, is_same_topic = before.reset_ms, commit[:2] == before[:2]
         if commit.offset < before.offset or before.offset == NO_OFFSET:
@@ -486,7 +478,7 @@ class Coordinator:
         name = proposal.group
         self._check_request(name)
         before = self._store.latest(name, partition)
-        if self._context.level() < REPLICATED_GROUPS or not self._is_current(proposal, before):
+        if not self._is_current(proposal, before):
             return
         if partition in self.pending_partitions(name):
             return
@@ -659,7 +651,7 @@ class Coordinator:
 
     def _begin_expiry(self) -> None:
         """Earlier releases kept all offsets of a running group, so their time begins now."""
-        if not self._store.expiry_begun_ms and self._context.level() >= OFFSET_EXPIRY:
+        if not self._store.expiry_begun_ms:
             record = ExpiryBegun(self._clock.wall_ms())
             self._store.apply(record)
             self._write_record(record, lambda _error: None)

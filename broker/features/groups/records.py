@@ -1,4 +1,4 @@
-"""The state records of consumer groups. They need level `KAFKA_DATA`, unless they name another."""
+"""The state records of consumer groups."""
 
 from __future__ import annotations
 
@@ -25,10 +25,7 @@ from broker.topic.state.record_format import FeatureRecord, RecordFormat
 
 @dataclass(frozen=True, slots=True)
 class GroupPositioned(FeatureRecord):
-    """A copy of a group's committed offset, at most the end offset. -1 removes the group.
-
-    The last two fields need level `REPLICATED_GROUPS`.
-    """
+    """A copy of a group's committed offset, at most the end offset. -1 removes the group."""
 
     group: str
     offset: int
@@ -55,10 +52,7 @@ class GroupStored(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class MemberStored(FeatureRecord):
-    """A record of a member of a group whose partitions the coordinator assigns.
-
-    That of a classic member needs level `CONVERTED_GROUPS`.
-    """
+    """A record of a member of a group whose partitions the coordinator assigns."""
 
     group: str
     member: AssignedMember
@@ -66,7 +60,7 @@ class MemberStored(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class GroupConverted(FeatureRecord):
-    """A record that replaces all members of a classic group. It needs level `CONVERTED_GROUPS`."""
+    """A record that replaces all members of a classic group."""
 
     group: str
     members: tuple[AssignedMember, ...]
@@ -85,7 +79,7 @@ class GroupDeleted(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class OffsetsCommitted(FeatureRecord):
-    """A record of commits. Their `reset_ms` and `source` need level `REPLICATED_GROUPS`."""
+    """A record of commits."""
 
     group: str
     commits: tuple[Commit, ...]
@@ -100,14 +94,14 @@ class OffsetsMirrored(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class ExpiryBegun(FeatureRecord):
-    """A record of when the offsets of running groups began to expire. It needs `OFFSET_EXPIRY`."""
+    """A record of when the offsets of running groups began to expire."""
 
     time_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class OffsetsPending(FeatureRecord):
-    """A record of commits that take effect with a transaction. It needs level `TRANSACTIONS`."""
+    """A record of commits that take effect with a transaction."""
 
     transaction_id: int
     group: str

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from broker.access.rules import CONSUME, LOOKUP, Resource
 from broker.api.internal_topics import GROUP_TOPICS, is_offsets_topic
-from broker.api.requests import NotServing, Principal, TopicDescription
+from broker.api.requests import Principal, TopicDescription
 from broker.api.topic_pattern import TopicPattern
 from broker.features.context import RequestContext
 from broker.features.groups.api import AssignedDescription, GroupDescription
@@ -17,7 +17,6 @@ from broker.topic.publishing.strict_producers import StrictProducer, describe_pr
 from magnetar.errors import NotOwner, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
-from metadata.levels import KAFKA_DATA
 from metadata.topics import TopicRecord
 from serverlib.in_turns import in_turns
 from tenants.acl_index import DELETE, DESCRIBE, READ
@@ -36,13 +35,8 @@ class OffsetRequests:
         self._access = context.access
 
     def check_serving(self) -> None:
-        """Raise NotServing unless this broker has joined, and all can read what is stored here."""
+        """Raise NotServing unless this broker has joined the cluster."""
         self._context.membership.check_serving()
-        if self._context.level() < KAFKA_DATA:
-            raise NotServing(
-                "cannot serve Kafka's clients yet: a broker runs an older release; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
 
     async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
         self.check_serving()

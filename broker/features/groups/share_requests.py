@@ -21,11 +21,10 @@ from broker.topic.state.cursor import Cursor
 from broker.topic.state.subscription_name import check_name
 from broker.topic.topic import Topic
 from magnetar.concurrency.together import all_done
-from magnetar.errors import InvalidArgument, NotSupported, TopicNotFound
+from magnetar.errors import InvalidArgument, TopicNotFound
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.brokers import BrokerRegistration
-from metadata.levels import SHARE_GROUPS
 from metadata.share_groups import (
     CONCURRENT_READS,
     NO_TOPIC,
@@ -82,11 +81,6 @@ class ShareRequests:
         await self._context.access.check(principal, operation, resource)
         if change := _CHANGES.get(acl_operation):
             await self._context.access.check_not_refused(principal, change, resource)
-        if self._context.level() < SHARE_GROUPS:
-            raise NotSupported(
-                "cannot serve share groups yet: a broker runs an older release; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
         with suppress(InvalidArgument):
             if check_name("a group's name", group):
                 return
@@ -151,8 +145,7 @@ class ShareRequests:
         return [one.name for one in records if one.configs]
 
     async def is_share_group(self, namespace: Resource, group: str) -> bool:
-        is_possible = self._context.level() >= SHARE_GROUPS
-        return is_possible and (await self.record(namespace, group)).exists
+        return (await self.record(namespace, group)).exists
 
     # --- coordinators
 

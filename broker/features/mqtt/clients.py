@@ -31,7 +31,6 @@ from magnetar.abridge import MAX_VALUE_CHARACTERS, abridged, quoted
 from magnetar.admin.device_values import Takeover
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import covers, without_share
-from metadata.levels import MQTT_FLEETS
 
 TAKEOVER_TIMEOUT_S: Final = 3.0
 _TAKEN_OVER: Final = "another connection has the same client id"
@@ -77,7 +76,6 @@ class Clients:
         self._limits = context.limits
         self._clock = context.clock
         self._counters = context.counters
-        self._level = context.level
         self._journal = journal
         self._delivery = delivery
         self._intake = intake
@@ -198,14 +196,13 @@ class Clients:
     def _accept(
         self, connection: RemoteConnection, session: MqttSession, wanted: Connect, was_present: bool
     ) -> None:
-        if is_resumable := bool(connection.link) and self._level() >= MQTT_FLEETS:
-            self._journal.change(Attached(session.id, connection.link, connection.id, was_present))
+        self._journal.change(Attached(session.id, connection.link, connection.id, was_present))
         self._journal.send(
             connection,
             kind=Event.CONNACK,
             session_present=was_present,
             expiry_s=session.opened.expiry_s,
-            is_resumable=is_resumable,
+            is_resumable=True,
         )
         connection.max_in_flight = min(wanted.receive_maximum, self._limits.max_in_flight)
         session.checked_filters = tuple(wanted.readable) if wanted.is_confined else None
@@ -250,8 +247,7 @@ class Clients:
             return
         opened, problem = session.opened, _ADMINISTERED[request.kind]
         if (old := self._delivery.online.get(session)) is not None:
-            # A broker of release 0.3.0 does not know the first reason.
-            reason = Reason.ADMINISTRATIVE_ACTION if old.address else Reason.UNSPECIFIED_ERROR
+            reason = Reason.ADMINISTRATIVE_ACTION
             self._journal.send(old, kind=Event.DISCONNECT, reason=reason, problem=problem)
         if old is not None or request.kind == Event.END_SESSION:
             self._note_disconnect(old or caller, problem)

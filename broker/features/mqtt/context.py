@@ -64,7 +64,6 @@ class MqttContext:
     clock: Clock
     random: Random
     counters: MqttCounters
-    level: Callable[[], int]
     check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
     """Raises IncompatibleSchema if the topic refuses producers without a schema."""
     default_retention: DefaultRetention

@@ -31,7 +31,6 @@ from broker.topic.on_done import OnDone, done
 from ledger.offload.waiting import ColdReads, StillLoading, StoreUnavailable
 from magnetar.errors import ConnectionFailed, MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
-from metadata.levels import MQTT_FLEETS
 from serverlib.runtime.cycles import free_when_unused
 
 RETRY_S: Final = 1.0
@@ -49,7 +48,6 @@ class MqttCoordinator:
         self._host = host
         self._store = store
         self._clock = context.clock
-        self._level = context.level
         self._journal = journal = Journal(host, store)
         self._delivery = delivery = Delivery(host, store, context, journal, self.commit)
         self._routing = Routing(host, store, context, journal, delivery)
@@ -93,11 +91,6 @@ class MqttCoordinator:
     def connections(self) -> int:
         """The number of connected clients, at all brokers."""
         return len(self._delivery.online)
-
-    @property
-    def is_resumable(self) -> bool:
-        """Whether all connections would outlive this owner."""
-        return all(one.attached for one in self._delivery.online)
 
     @property
     def consumers(self) -> int:
@@ -149,7 +142,7 @@ class MqttCoordinator:
         This finishes the writes in flight, and stores the queued messages with QoS 0. If that takes
         too long, the brokers are not notified, and recover as after a crash.
         """
-        if self.is_closed or self._level() < MQTT_FLEETS or not self._is_loaded.is_set():
+        if self.is_closed or not self._is_loaded.is_set():
             return
         self.intake.stop()
         if not await self._until(lambda: self.intake.is_settled) or self.is_closed:
@@ -312,7 +305,7 @@ class MqttCoordinator:
         fetcher = self._host.open_fetcher()
         while True:
             self._has_messages.clear()
-            end = fetcher.readable_end(not self._routing.can_defer)
+            end = fetcher.readable_end(False)
             try:
                 await self.retained.until_room()
                 has_more = await self._routing.route_next() and self._store.routed_ordinal < end

@@ -25,7 +25,6 @@ from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
-from metadata.levels import QUEUES
 from tenants.policies import RETENTION_FOR_MQTT
 
 if TYPE_CHECKING:
@@ -141,11 +140,6 @@ class Mqtt(TopicFeature):
         return self.coordinator is not None and self.coordinator.in_use
 
     @property
-    def prevents_moving(self) -> bool:
-        """Whether a move would disconnect clients, because a broker runs an older release."""
-        return self.coordinator is not None and not self.coordinator.is_resumable
-
-    @property
     def prevents_deletion(self) -> str:
         count = self.store.retained.messages
         return f"it has {count:,} retained MQTT messages" if count else ""
@@ -158,8 +152,8 @@ class Mqtt(TopicFeature):
         self.open_coordinator()
 
     @staticmethod
-    def follows_peers(topic: Topic, level: int) -> bool:
-        return topic.memory is None and level >= QUEUES
+    def follows_peers(topic: Topic) -> bool:
+        return topic.memory is None
 
     async def expect_copy(self) -> None:
         """Start routing before a peer cluster's messages are stored.

@@ -11,7 +11,6 @@ from broker.features.mqtt.dispatch.delivery import Delivery
 from broker.features.mqtt.events_pb2 import Event, Filter
 from broker.features.mqtt.messages import MAX_QOS
 from broker.features.mqtt.reasons import Reason
-from broker.features.mqtt.retained.limit import uses_runs
 from broker.features.mqtt.state.journal import Journal, RemoteConnection
 from broker.features.mqtt.state.records import Ended, Opened, Queued, Subscribed, Unsubscribed
 from broker.features.mqtt.state.session import GROUP_PREFIX, MqttSession
@@ -24,7 +23,6 @@ from serverlib.runtime.log_throttle import LogThrottle
 ALWAYS: Final = 0
 IF_NEW: Final = 1
 """Values of the option that says when retained messages are sent."""
-_QUEUES_FULL: Final = "too many messages are queued (setting mqtt.queued_per_topic)"
 
 _log = logging.getLogger(__name__)
 
@@ -37,7 +35,6 @@ class Subscribing:
     ) -> None:
         self._store = store
         self._limits = context.limits
-        self._context = context
         self._journal = journal
         self._delivery = delivery
         self._refusals = LogThrottle()
@@ -71,22 +68,12 @@ class Subscribing:
 
     def _add(self, session: MqttSession, wanted: Filter) -> int:
         """Return the granted QoS, or the reason of a refusal."""
-        store, limits, name = self._store, self._limits, wanted.filter
+        store, name = self._store, wanted.filter
         known, is_shared = session.subscriptions.get(name), name.startswith(SHARE_PREFIX)
         is_new_group = is_shared and GROUP_PREFIX + name not in store.by_client
-        identifiers, retained = wanted.identifier.to_bytes(4) if wanted.identifier else b"", []
         reads = not is_shared and wanted.retain_handling in (
             (ALWAYS,) if known else (ALWAYS, IF_NEW)
         )
-        if reads and not uses_runs(store.retained, self._context):
-            if len(session.queue) > limits.queued_per_topic:  # before the search, which is costly
-                return self._refuse(session, name, _QUEUES_FULL)
-            reads, retained = (
-                False,
-                self._delivery.reader.copies(session, name, wanted.qos, identifiers),
-            )
-        if retained and store.queued_messages > 2 * limits.queued_per_topic:
-            return self._refuse(session, name, _QUEUES_FULL)
         if problem := self._exceeded_limit(session, known is None, is_new_group):
             return self._refuse(session, name, problem)
         first = known.first_ordinal if known else store.routed_ordinal
@@ -109,8 +96,6 @@ class Subscribing:
         self._journal.change(Subscribed(session.id, name, *options, first), session.is_durable)
         if reads:
             self._delivery.reader.start(session, name)
-        for copy in retained:
-            self._delivery.queue(session, copy)
         return wanted.qos
 
     def _exceeded_limit(self, session: MqttSession, is_new: bool, is_new_group: bool) -> str:

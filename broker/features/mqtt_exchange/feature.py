@@ -21,7 +21,6 @@ from broker.topic.topic import Topic
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import DEFAULT_TOPIC, JOINED_EXCHANGE
-from metadata.levels import MQTT_EXCHANGE
 
 EXCHANGE: Final = HoldKind("exchange", "exchange", "unconsumed", True)
 HAND_OFF_TIMEOUT_S: Final = 1.0
@@ -133,7 +132,7 @@ class MqttExchange(TopicFeature):
                 self._position = Forwarded(None)
                 self._write()
             return
-        if self._position.ordinal is None and self.context.level() >= MQTT_EXCHANGE:
+        if self._position.ordinal is None:
             self.restore(Forwarded(first_ordinal))
             self._write()
         if self._forwarder is None and (ordinal := self._position.ordinal) is not None:

@@ -108,8 +108,6 @@ class QueueContext:
     """Returns the incarnations of the registered brokers."""
     check_no_schema: Callable[[TopicName, TopicPolicies], Awaitable[None]]
     """Raises IncompatibleSchema if the topic refuses producers without a schema."""
-    level: Callable[[], int]
-    """Returns the newest format version that all brokers can read."""
 
 
 def future_of(start: Callable[[OnDone], None]) -> asyncio.Future[MagnetarError | None]:

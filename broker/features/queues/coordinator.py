@@ -40,7 +40,6 @@ from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
-from metadata.levels import MQTT_EXCHANGE
 from serverlib.runtime.cycles import free_when_unused
 
 TICK_S: Final = 1.0
@@ -131,7 +130,7 @@ class TopologyCoordinator:
     def follow_policies(self) -> None:
         """Copy the namespace's policy `mqtt_joins_amq_topic` into the topology."""
         is_wanted = self._host.policies.mqtt_joins_amq_topic
-        if is_wanted != self.topology.joins_mqtt and self._context.level() >= MQTT_EXCHANGE:
+        if is_wanted != self.topology.joins_mqtt:
             self.leases.change(Change(MqttJoin(), is_removal=not is_wanted))
 
     async def _change_policies(self, item: Policy | Defaults, *, is_removal: bool) -> None:

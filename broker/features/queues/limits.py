@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from metadata.levels import LARGE_MESSAGES
 from tenants.policies import MESSAGE_SIZE, TopicPolicies
 
 MAX_BODY_BYTES: Final = 16 << 20
@@ -19,18 +18,14 @@ _UNACKNOWLEDGED: Final = (
 )
 
 
-def max_body_bytes(policies: TopicPolicies, level: int) -> int:
+def max_body_bytes(policies: TopicPolicies) -> int:
     """Return the size of the largest body that may be published to an exchange."""
-    return MAX_BODY_BYTES if _is_raised(policies, level) else policies.max_message_size_bytes
+    return MAX_BODY_BYTES if policies.is_default(MESSAGE_SIZE) else policies.max_message_size_bytes
 
 
-def max_batch_bytes(policies: TopicPolicies, level: int) -> int:
+def max_batch_bytes(policies: TopicPolicies) -> int:
     """Return the size of the largest batch that a queue accepts from a link."""
-    return MAX_BATCH_BYTES if _is_raised(policies, level) else policies.max_message_size_bytes
-
-
-def _is_raised(policies: TopicPolicies, level: int) -> bool:
-    return level >= LARGE_MESSAGES and policies.is_default(MESSAGE_SIZE)
+    return MAX_BATCH_BYTES if policies.is_default(MESSAGE_SIZE) else policies.max_message_size_bytes
 
 
 def unacknowledged_limits(policies: TopicPolicies) -> dict[str, Any]:

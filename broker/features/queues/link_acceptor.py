@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
@@ -18,7 +17,6 @@ from broker.features.queues.records import decode_change
 from broker.features.queues.routing.names import queue_topic, topology_topic
 from broker.features.queues.routing.values import SUBSCRIPTION, Queue
 from broker.topic.topic import Topic
-from metadata.levels import KEPT_LIMITS
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +25,6 @@ class QueueAcceptor:
 
     locator: TopicLocator
     lifecycle: TopicLifecycle
-    level: Callable[[], int]
 
     async def accept(self, request: Open, session: LinkSession) -> Handler:
         """Open the requested queue, or the namespace's topology if the request names no queue."""
@@ -53,7 +50,6 @@ class QueueAcceptor:
             await topic.delete_subscription(SUBSCRIPTION)
             topic.abandon()
         elif topic.features.open(Queues).may_delete_topic:
-            keeps_limits = self.level() >= KEPT_LIMITS
-            await self.lifecycle.delete(topic.name, force=True, keeps_limits=keeps_limits)
+            await self.lifecycle.delete(topic.name, force=True, keeps_limits=True)
         else:
             await topic.delete_subscription(SUBSCRIPTION)

@@ -74,7 +74,6 @@ class OwnedQueue:
         """The rules by which the waiting messages were last checked."""
         self.clock = context.clock
         self.check_no_schema = context.check_no_schema
-        self._level = context.level
         self.namespace = f"{name.tenant}/{name.namespace}"
         self._store = store
         self._owners = context.owners
@@ -201,7 +200,7 @@ class OwnedQueue:
     @property
     def max_batch_bytes(self) -> int:
         """The size of the largest batch that a link may append."""
-        return max_batch_bytes(self.host.policies, self._level())
+        return max_batch_bytes(self.host.policies)
 
     def follow_policies(self) -> None:
         """Apply the topic's policies, combined with the queue's rules, to the subscription."""

@@ -420,10 +420,7 @@ class QueueSession:
 
 
 def _client_of(attach: pb.Attach) -> ClientInfo | None:
-    """Describe a consumer's client.
-
-    Return None for the consumer of `basic.get`, and for one at a broker of release 0.3.
-    """
+    """Describe a consumer's client, or return None for the consumer of `basic.get`."""
     if not attach.address:
         return None
     return ClientInfo(

@@ -71,14 +71,12 @@ from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
     MessageTooLarge,
-    NotSupported,
     OperationTimeout,
     ResourceNotFound,
     TopicNotFound,
 )
 from magnetar.mqtt_filters import DEFAULT_TOPIC
 from magnetar.topic import TopicName
-from metadata.levels import QUEUE_DECLARERS, QUEUE_POLICIES
 from tenants import pattern_permissions as patterns
 from tenants.acl_index import WRITE
 from tenants.errors import NamespaceNotFound
@@ -132,7 +130,7 @@ class ExchangeRequests:
         namespace_resource(namespace)
         await self._access.check(principal, "cluster.get", Resource())
         policies = await self._resolver.resolve(topology_topic(namespace))
-        return max_body_bytes(policies, self._context.level())
+        return max_body_bytes(policies)
 
     async def topology(self, principal: Principal, namespace: str) -> Topology:
         """Return the current topology. Use it only until the next `await`, and do not change it."""
@@ -215,13 +213,6 @@ class ExchangeRequests:
         resource = publish_resource(namespace, REPLY_TO if is_reply else key)
         await self._access.check(principal, PRODUCE, resource.matched_by(pattern))
 
-    def check_level(self, what: str) -> None:
-        if self._context.level() < QUEUE_POLICIES:
-            raise NotSupported(
-                f"cannot use {what} while a broker runs release 0.3.0 or older; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
-
     # --- policies
 
     async def check_policy(
@@ -240,7 +231,6 @@ class ExchangeRequests:
         await self.open_namespace(principal, namespace)
         if not remove:
             item.check()
-        self.check_level("the policies and defaults of queues")
 
     async def check_policies_deletable(self, principal: Principal, namespace: str) -> None:
         """Refuse to delete a namespace's topology if the caller may not remove its policies."""
@@ -282,7 +272,6 @@ class ExchangeRequests:
         _check_arguments(wanted.arguments)
         if wanted.match_type is MatchType.HASH:
             _ = wanted.hashed
-            self.check_level("a consistent-hash exchange")
         if wanted.alternate is not None:
             await self._check_alternate(principal, namespace, wanted.name, wanted.alternate)
         if wanted.name and wanted.name in BUILT_IN:
@@ -383,8 +372,6 @@ class ExchangeRequests:
         pattern = ANY_PATTERN if wanted.name.startswith(REPLY_PREFIX) else ""
         await self._on_queue(principal, "queues.declare", namespace, wanted.name, pattern)
         _check_arguments(wanted.arguments)
-        if wanted.declared.overflow == "reject-publish-dlx":
-            self.check_level("reject-publish-dlx")
         if (exchange := wanted.rules.dead_letter_exchange) is None:
             return
         found = (await self._declared(namespace)).active(wanted.name) if self._access.on else None
@@ -426,8 +413,7 @@ class ExchangeRequests:
         async with self.in_time():
             if wanted.is_temporary:
                 wanted = replace(wanted, incarnation=self._context.membership.me().incarnation)
-            has_dead_letters = wanted.declared.dead_letter_exchange is not None
-            if has_dead_letters and self._context.level() >= QUEUE_DECLARERS:
+            if wanted.declared.dead_letter_exchange is not None:
                 wanted = replace(wanted, declarer=principal.role)
             while True:  # an equal queue may turn out to be deleted, or to have ended
                 try:

@@ -63,7 +63,7 @@ class Transactions(TopicFeature):
         self.store.apply(record)
 
     def snapshot(self) -> Iterator[CoordinatorRecord]:
-        return self.store.snapshot(self._topic.state.level())
+        return self.store.snapshot()
 
     def holds(self) -> Iterator[Hold]:
         for transaction_id in self.store.unfinished:  # they need the topic, but no message

@@ -1,4 +1,4 @@
-"""The state records of a transaction coordinator. They need level `TRANSACTIONS`."""
+"""The state records of a transaction coordinator."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class TransactionFinished(FeatureRecord):
 
 @dataclass(frozen=True, slots=True)
 class OutcomesStored(FeatureRecord):
-    """Many finished transactions of a snapshot, oldest first. It needs level `STATE_SNAPSHOTS`."""
+    """Many finished transactions of a snapshot, oldest first."""
 
     transaction_ids: tuple[int, ...]
     statuses: tuple[Status, ...]

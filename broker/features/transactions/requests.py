@@ -38,7 +38,6 @@ from magnetar.errors import (
 from magnetar.topic import TopicName
 from magnetar.wire.errors import RETRYABLE
 from metadata.brokers import PULSAR, BrokerRegistration
-from metadata.levels import OPERATOR_ABORTS, TRANSACTIONS
 from tenants.acl_index import DESCRIBE
 
 RETRY_FOR_S: Final = 10.0
@@ -62,11 +61,6 @@ class TransactionRequests:
 
     async def _authorize(self, principal: Principal, operation: str, resource: Resource) -> None:
         self._context.membership.check_serving()
-        if self._context.level() < TRANSACTIONS:
-            raise NotSupported(
-                "cannot use transactions yet: a broker runs an older release; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
         await self._access.check(principal, operation, resource)
 
     async def begin(self, principal: Principal, topic: str, timeout_ms: int) -> TransactionHandle:
@@ -145,16 +139,8 @@ class TransactionRequests:
         """Abort any role's transaction if it is open, and return its earlier status.
 
         The caller has authorized the operator for `tenant`, or for all tenants if that is empty.
-        Raises the errors of `TransactionCoordinator.force_abort`, or NotSupported.
+        Raises the errors of `TransactionCoordinator.force_abort`.
         """
-        namespace = Resource.named(namespace=transaction.namespace)
-        name = _coordinator(namespace, transaction.transaction_id)
-        leader = await self._leaders.leader_of(await self._leaders.coordinator_topic(name))
-        if leader is not None and leader.level < OPERATOR_ABORTS:
-            raise NotSupported(
-                f"cannot abort the transaction: broker {leader.broker_id} runs release 0.3 or"
-                " older; upgrade it, or wait for the transaction's timeout"
-            )
         tenants = [tenant] if tenant else []
         return (await self._step(SYSTEM, transaction, Action.FORCE_ABORT, tenants)).status
 

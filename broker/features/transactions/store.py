@@ -19,7 +19,6 @@ from broker.features.transactions.records import (
     TransactionFinished,
     UseAdded,
 )
-from metadata.levels import STATE_SNAPSHOTS
 
 OUTCOMES_PER_RECORD: Final = 5_000
 TOPICS_PER_RECORD: Final = 500
@@ -111,15 +110,11 @@ class TransactionStore:
         while len(self.outcomes) > kept:
             self.outcomes.popitem(last=False)
 
-    def snapshot(self, level: int) -> Iterator[CoordinatorRecord]:
-        if level >= STATE_SNAPSHOTS:
-            transaction_ids = tuple(self.outcomes)
-            statuses = tuple(self.outcomes.values())
-            for start in range(0, len(statuses), OUTCOMES_PER_RECORD):
-                part = slice(start, start + OUTCOMES_PER_RECORD)
-                yield OutcomesStored(transaction_ids[part], statuses[part])
-        else:
-            yield from (TransactionFinished(*outcome) for outcome in self.outcomes.items())
+    def snapshot(self) -> Iterator[CoordinatorRecord]:
+        transaction_ids, statuses = tuple(self.outcomes), tuple(self.outcomes.values())
+        for start in range(0, len(statuses), OUTCOMES_PER_RECORD):
+            part = slice(start, start + OUTCOMES_PER_RECORD)
+            yield OutcomesStored(transaction_ids[part], statuses[part])
         for transaction_id, one in self.unfinished.items():
             yield TransactionBegun(one.info)
             yield from added(transaction_id, [*one.participants])

@@ -778,7 +778,7 @@ def _check_supported(request: pb.Subscribe) -> None:
 
 
 def _properties(request: pb.Subscribe) -> tuple[tuple[str, str], ...]:
-    """Return none if they cannot be stored, because release 0.4 accepted such a consumer."""
+    """Return none if they cannot be stored, because Pulsar accepts such a consumer."""
     try:
         wanted = {text(pair.key): text(pair.value) for pair in request.subscription_properties}
         return changed_properties((), wanted, "subscription")

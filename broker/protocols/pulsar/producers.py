@@ -47,7 +47,6 @@ from magnetar.errors import (
     TransactionAborted,
 )
 from magnetar.topic import TopicName
-from metadata.levels import EXTENDED_ENTRIES
 from serverlib.runtime.cycles import free_when_unused
 from serverlib.runtime.log_throttle import LogThrottle
 
@@ -203,11 +202,6 @@ class Producer:
         client.check_stream_limit()
         if request.access_mode not in [*AccessMode]:
             raise NotSupported(f"unknown access mode {request.access_mode}")
-        if broker.format_level() < EXTENDED_ENTRIES:
-            raise NotSupported(
-                "cannot store the messages of Pulsar's producers yet: a broker runs an older"
-                " release; wait until ten minutes after all brokers were upgraded"
-            )
         name = text(request.producer_name) or (
             f"{GENERATED_PREFIX}{broker.random.getrandbits(64):016x}"
         )

@@ -102,7 +102,6 @@ class Schemas:
         broker, principal, name = self._client.broker, self._login.principal, TopicName.parse(topic)
         if (
             schema is not None
-            and broker.schemas.is_on
             and (await broker.resolver.resolve(name)).schema_auto_update
             and await broker.access.allows(principal, PRODUCE, Resource.of(name))
             and not (await broker.schemas.history(name)).current

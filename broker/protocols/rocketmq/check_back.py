@@ -24,7 +24,6 @@ from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
-from metadata.levels import HALF_MESSAGES
 
 CONCURRENT_TOPICS: Final = 8
 
@@ -43,7 +42,7 @@ class CheckBack:
         """Run a round every `rocketmq.check_interval_s`, until cancelled."""
         for number in count():
             await self._broker.clock.sleep(self._broker.settings.rocketmq.check_interval_s)
-            if self._broker.serving and self._broker.format_level() >= HALF_MESSAGES:
+            if self._broker.serving:
                 await self._round(number)
 
     async def _round(self, number: int) -> None:

@@ -15,11 +15,10 @@ from broker.protocols.rocketmq.telemetry import Telemetry
 from broker.service.administration import operations as ops
 from broker.service.gateway.values import PublishRequest, check_count
 from magnetar.admin.schedule_values import ScheduleOutcome
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
+from magnetar.errors import ConnectionFailed, InvalidArgument
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId, parse_any_id
 from magnetar.topic import TopicName
-from metadata.levels import HALF_MESSAGES
 from tenants.policies import RETENTION_FOR_ROCKETMQ
 
 _DECISIONS = {pb.COMMIT: Decision.COMMIT, pb.ROLLBACK: Decision.ROLLBACK}
@@ -45,8 +44,6 @@ class Producing:
             use = self._broker.connections.use(caller.principal, PRODUCE, Resource.of(topic))
             messages = self._converted(request)
             if kind == pb.TRANSACTION:
-                if self._broker.format_level() < HALF_MESSAGES:
-                    raise NotSupported("half messages need this release on all servers; upgrade")
                 self._telemetry.add_topic(caller, topic, first.topic)
             results = await allowed.publish(PublishRequest(messages))
             await self._broker.parts.default_retention.turn_on_after(RETENTION_FOR_ROCKETMQ, topic)

@@ -23,7 +23,6 @@ from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
-from metadata.levels import GROUP_POLICIES
 from serverlib.runtime.cycles import free_when_unused
 from tenants.group_policies import Order, order_of
 
@@ -142,7 +141,7 @@ class Telemetry:
                 await stream.outbox.put(pb.TelemetryCommand(status=OK, settings=settings))
 
     async def _is_fifo(self, caller: Caller, group: pb.Resource) -> bool:
-        if group.name and self._broker.format_level() >= GROUP_POLICIES:
+        if group.name:
             topic = caller.topic(pb.Resource(resource_namespace=group.resource_namespace, name="-"))
             with suppress(TopicNotFound):  # the client learns of a missing namespace by its route
                 policy = (await self._broker.resolver.resolve(topic)).rocketmq_group_order

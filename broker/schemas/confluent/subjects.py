@@ -22,10 +22,9 @@ from broker.schemas.confluent.names import checked_subject, resource_of, topic_o
 from broker.schemas.confluent.settings import DEFAULT_LEVEL, POLICY, Mode, mode_in_effect
 from broker.schemas.registry import SchemaRegistry
 from magnetar.abridge import quoted
-from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.schema_info import SchemaVersion
-from metadata.levels import SCHEMA_IDS
 from metadata.restorations import Restorations
 from metadata.schema_ids import IdentifiedSchema, SchemaIdRepository
 from metadata.schemas import Reference, Registration, SchemaHistory, SchemaRepository, Subject
@@ -156,13 +155,8 @@ class Subjects:
         return await self.context.access.allows(require_principal(), operation, resource)
 
     async def check_writable(self) -> None:
-        """Raise unless the namespace exists, and all brokers know this API's records."""
+        """Raise unless the namespace exists."""
         await self._policies.of_namespace(self.namespace.tenant, self.namespace.namespace)
-        if self.context.registry.level() < SCHEMA_IDS:
-            raise NotSupported(
-                "a broker runs a release without Confluent's schema registry API; wait until ten"
-                " minutes after all brokers were upgraded"
-            )
 
     async def versions(self, subject: Subject, deleted: bool = False) -> list[Version]:
         """Return at least one version, oldest first. Raises Missing."""

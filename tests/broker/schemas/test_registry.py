@@ -17,7 +17,6 @@ from magnetar.errors import (
     IncompatibleSchema,
     InvalidArgument,
     InvalidPayload,
-    NotSupported,
     ProducerBusy,
     ResourceNotFound,
 )
@@ -230,17 +229,6 @@ async def test_a_version_that_a_restore_lost_is_not_given_to_another_schema(tmp_
             assert await read(client, "t", UNSWAPPED) == [{"id": 1, "other": 0}]
             with pytest.raises(InvalidPayload, match="no schema version 1"):
                 await read(client, "t", UNSWAPPED, 2)
-
-
-async def test_nothing_is_registered_while_an_older_broker_runs(node, client):
-    node.broker.parts.level.hold(10, 0)
-
-    await send(client, "t", OLD, {"id": 1})
-
-    assert await read(client, "t", OLD) == [{"id": 1}]
-    assert await numbers(client, "t") == []
-    with pytest.raises(NotSupported, match="upgraded"):
-        await client.admin.schemas.upload("t", info(V0))
 
 
 async def test_search_and_the_console_decode_each_message_with_its_version(node, client):

@@ -29,7 +29,6 @@ from broker.features.mqtt.state.store import MqttStore
 from broker.topic.dispatch.throttle import DispatchThrottle
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import ConsumerBusy
-from metadata.levels import MQTT_FLEETS
 
 WINDOW_BYTES: Final = 256 << 10
 """Sending to a connection pauses once this many bytes wait for its socket."""
@@ -70,7 +69,6 @@ class Delivery:
         self._store = store
         self._clock = context.clock
         self._counters = context.counters
-        self._level = context.level
         self._journal = journal
         self.reader = RetainedReader(store, context, journal)
         self.online: dict[MqttSession, RemoteConnection] = {}
@@ -381,7 +379,7 @@ class Delivery:
         """Give a shared subscription's messages in turn to the members that can take one now."""
         members = self._store.members.get(group.share, {})
         ready = deque(one for one in members if one in self.online)
-        if ready and group.id in self._store.stranded and self._level() >= MQTT_FLEETS:
+        if ready and group.id in self._store.stranded:
             for left in [*self._store.stranded[group.id]]:
                 self._journal.change(TakenBack(left.id, group.id, left.last_packet_id))
         while ready and (group.queue or group.can_catch_up):

@@ -26,7 +26,6 @@ from broker.features.mqtt.state.skipped import is_skipped
 from broker.features.mqtt.state.store import MqttStore
 from broker.topic.log.holes import LOST
 from broker.topic.log.stored_entry import StoredEntry
-from metadata.levels import MQTT_FLEETS
 
 READ_BYTES: Final = 64 << 10
 UNREAD_BYTES: Final = 8 << 20
@@ -55,7 +54,6 @@ class Routing:
         self._topic_log, self._owed = host.log, host.owed.runs
         self._store = store
         self._limits = context.limits
-        self._level = context.level
         self._clock = context.clock
         self._deletions_skipped = 0
         self._journal = journal
@@ -65,11 +63,6 @@ class Routing:
         self._unread: OrderedDict[int, list[StoredEntry]] = OrderedDict()
         """By session id, the entries that were read for it and did not fit into its queue."""
         self._unread_bytes = 0
-
-    @property
-    def can_defer(self) -> bool:
-        """Whether routing may pass an open transaction. Older brokers cannot store that."""
-        return self._level() >= MQTT_FLEETS
 
     async def _read(self, ordinal: int) -> tuple[list[StoredEntry], int]:
         """Return the entries from an ordinal on, and the ordinal after them."""
@@ -119,8 +112,6 @@ class Routing:
         entries, end = await self._read(first)
         if not store.subscribers:
             entries = [one for one in entries if one.is_extended]
-        if not self.can_defer:
-            end = max(min(end, self._fetcher.readable_end(True)), first)
         open_entries = self._deferring.open_entries(entries)
         for found in messages_in(self._name, entries, first, end):
             self._route(found, found.ordinal - found.batch_index in open_entries)
@@ -194,7 +185,7 @@ class Routing:
 
     def _note_skipping(self, session: MqttSession, ordinal: int, skips: bool) -> None:
         """Store for `catch_up` whether a lagging session skips this message with QoS 0."""
-        if is_skipped(session.skipped, ordinal) != skips and self._level() >= MQTT_FLEETS:
+        if is_skipped(session.skipped, ordinal) != skips:
             self._journal.change(Skipping(session.id, ordinal), session.is_durable)
 
     def _is_full(self, messages: Sized) -> bool:
@@ -224,7 +215,7 @@ class Routing:
             if not queued or (not queued.qos and is_skipped(session.skipped, found.ordinal)):
                 continue
             if found.ordinal - found.batch_index in open_entries:
-                if self._is_full(session.deferred) or not self.can_defer:
+                if self._is_full(session.deferred):
                     end = found.ordinal
                     self._deferring.stall(session)
                     break

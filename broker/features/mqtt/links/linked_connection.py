@@ -33,7 +33,7 @@ class State(Enum):
     """CONNECT has no response yet."""
     OPEN = auto()
     NOT_RESUMABLE = auto()
-    """The connection ends with the stream: the owner has ended it, or cannot store its state."""
+    """The connection ends with the stream: the owner has refused or ended it."""
     SUSPENDED = auto()
     """Its events are held until an owner has accepted it again."""
 

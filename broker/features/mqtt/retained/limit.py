@@ -11,8 +11,7 @@ from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.reasons import Reason
 from broker.features.mqtt.retained.keys import key_of
 from broker.features.mqtt.retained.runs import BLOCK_BYTES
-from broker.features.mqtt.retained.table import RetainedTable, index_bytes, unstored_bytes
-from metadata.levels import RETAINED_RUNS
+from broker.features.mqtt.retained.table import RetainedTable, index_bytes
 
 MAX_FLUSH_BYTES: Final = 4 << 20
 """Bounds the time for a snapshot of the recent changes, however high the setting is."""
@@ -43,17 +42,11 @@ class Shares(NamedTuple):
         )
 
 
-def uses_runs(table: RetainedTable, context: MqttContext) -> bool:
-    """Return whether runs and positions may be stored. If not, the format is that of 0.3.0."""
-    return table.covered > 0 or context.level() >= RETAINED_RUNS
-
-
 class RetainedLimit:
     """Counts the retained messages together with those that are on their way into the log."""
 
     def __init__(self, table: RetainedTable, context: MqttContext) -> None:
         self._table = table
-        self._context = context
         self._limit_bytes = context.limits.retained_bytes
         self._index_bytes = Shares.of(self._limit_bytes).index_bytes
         self._reserved: Counter[str] = Counter()
@@ -63,10 +56,9 @@ class RetainedLimit:
         """Return the memory that a message adds."""
         if not (message.retain and message.payload):
             return 0
-        cost = index_bytes if uses_runs(self._table, self._context) else unstored_bytes
         key = key_of(message.topic)
-        used_bytes = self._reserved[message.topic] + cost(key, self._table.size_of(key))
-        return max(cost(key, message.ByteSize()) - used_bytes, 0)
+        used_bytes = self._reserved[message.topic] + index_bytes(key, self._table.size_of(key))
+        return max(index_bytes(key, message.ByteSize()) - used_bytes, 0)
 
     def reserve(self, topic: str, size_bytes: int) -> None:
         """Reserve memory until a message is routed. A negative size releases it."""
@@ -80,13 +72,9 @@ class RetainedLimit:
         if not (message.retain and message.payload):
             return None
         table, key, size_bytes = self._table, key_of(message.topic), message.ByteSize()
-        if uses_runs(table, self._context):
-            cost, free_bytes = index_bytes, self._index_bytes - table.index_bytes
-        else:
-            cost, free_bytes = unstored_bytes, self._limit_bytes - table.unstored_bytes
-        free_bytes = max(free_bytes - self._reserved_bytes, 0)
+        free_bytes = max(self._index_bytes - table.index_bytes - self._reserved_bytes, 0)
         if len(message.payload) <= self._limit_bytes and (
-            cost(key, size_bytes) <= free_bytes or self.growth_bytes(message) <= free_bytes
+            index_bytes(key, size_bytes) <= free_bytes or self.growth_bytes(message) <= free_bytes
         ):
             return None
         return Refusal(

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, NamedTuple, NoReturn
 
 from broker.features.mqtt.context import MqttContext
@@ -94,27 +94,6 @@ class RetainedReader:
         """Store whether a session misses the live copy of a new retained message with QoS 0."""
         if session.retained and is_skipped(session.retained.missed, ordinal) != is_missed:
             self._journal.change(Missing(session.id, ordinal), session.is_durable)
-
-    def copies(self, session: MqttSession, topic_filter: str, qos: int, ids: bytes) -> list[Queued]:
-        """Return a copy of each matching retained message, for a session's queue.
-
-        This replaces the read in steps while the storage format has no positions.
-        """
-        rows, now_ms = filter(None, map(self._table.get, self._keys(topic_filter))), self._now_ms
-        return [
-            Queued(session.id, one.ordinal, min(qos, _stored(one).message.qos), True, ids, True)
-            for one in rows
-            if not 0 < one.expires_ms <= now_ms
-        ]
-
-    def _keys(self, topic_filter: str) -> Iterator[str]:
-        pattern, start = Pattern(topic_filter), ""
-        while True:
-            keys, following = self._table.search(pattern, start)
-            yield from keys
-            if following is None:
-                return
-            start = following
 
     @property
     def _now_ms(self) -> int:

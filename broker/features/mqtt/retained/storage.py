@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Final, NoReturn
 
 from broker.features.mqtt.context import MqttContext, MqttHost
-from broker.features.mqtt.retained.limit import Shares, uses_runs
+from broker.features.mqtt.retained.limit import Shares
 from broker.features.mqtt.retained.runs import (
     PAGE_KEYS,
     Page,
@@ -192,7 +192,7 @@ class RetainedStorage:
         return (
             table.recent.memory_bytes >= self._shares.flush_bytes
             or -table.recent.added_messages > table.messages
-        ) and uses_runs(table, self._context)
+        )
 
     async def _flush(self) -> bool:
         table = self._table

@@ -11,13 +11,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from broker.features.mqtt.retained.keys import SEPARATOR, Pattern, after, key_of, topic_of
+from broker.features.mqtt.retained.keys import Pattern, after, key_of, topic_of
 from broker.features.mqtt.retained.runs import PAGE_KEYS, Page, Row, Run, hash_of
 from broker.features.mqtt.state.records import Retained
 from metadata.retained import NO_RETAINED, RetainedLedgers
 
 OVERHEAD_BYTES: Final = 300
-"""About the memory of a message's objects. Release 0.3.0 needs it for each level of the topic."""
+"""About the memory of a message's objects."""
 INDEX_BYTES: Final = 24
 """The memory of a key in the indexes of two runs."""
 FOUND_AT_ONCE: Final = 32
@@ -27,12 +27,6 @@ INSERTED_AT_ONCE: Final = 32
 def index_bytes(key: str, message_bytes: int) -> int:
     """Return the memory that a message needs in a run. Large messages and keys add pages."""
     return message_bytes and INDEX_BYTES + (message_bytes >> 10) + (len(key) ** 2 >> 14)
-
-
-def unstored_bytes(key: str, message_bytes: int) -> int:
-    """Return the memory that a message needs at a broker that has no runs."""
-    levels = key.count(SEPARATOR) + 1
-    return message_bytes and message_bytes + 2 * len(key) + OVERHEAD_BYTES * levels
 
 
 class Place(NamedTuple):
@@ -105,9 +99,8 @@ class RetainedTable:
         self.covered = 0
         """The runs have the effects of all messages before this ordinal."""
         self._stored_messages = self._stored_index_bytes = 0
-        self.unstored_bytes = 0
         self.keys_by_ordinal: dict[int, str] = {}
-        """This and `unstored_bytes` are kept only until the first run is written."""
+        """It is kept only until the first run is written."""
         self.set_runs([Run(one, []) for one in stored.runs], stored.covered)
         self.is_loaded = not stored.runs
         self._cache: OrderedDict[Place, Page | bytes] = OrderedDict()
@@ -152,7 +145,7 @@ class RetainedTable:
         self._stored_messages = sum(one.stored.added_messages for one in runs)
         self._stored_index_bytes = sum(one.stored.added_index_bytes for one in runs)
         if covered:
-            self.keys_by_ordinal, self.unstored_bytes = {}, 0
+            self.keys_by_ordinal = {}
 
     def apply(self, change: Retained) -> None:
         """Apply a change, unless the runs have it already."""
@@ -165,10 +158,8 @@ class RetainedTable:
         if not self.is_loaded:  # the loading counts it
             recent.put(row)
             return
-        recent.count(key, old_bytes := self.size_of(key), len(row.message))
+        recent.count(key, self.size_of(key), len(row.message))
         if not self.covered:
-            self.unstored_bytes += unstored_bytes(key, len(row.message))
-            self.unstored_bytes -= unstored_bytes(key, old_bytes)
             if (old := self._recent_row(key)) is not None:
                 self.keys_by_ordinal.pop(old.ordinal, None)
             if row.message:

@@ -51,7 +51,6 @@ class RemoteConnection:
         self.address, self.connection_id = origin.address, origin.connection_id
         self.since_ms, self.keep_alive_s = origin.since_ms, origin.keep_alive_s
         self.protocol_level = origin.protocol_level
-        """This and the other fields of `origin` are unset if the broker runs release 0.3.0."""
         self.progress_ms = 0
         """When it last acknowledged a message, or was sent one while it had none in flight."""
         self.session: MqttSession | None = None

@@ -83,7 +83,6 @@ class NamespaceCreation:
         sets_labels = labels != (before or Labels("", ()))
         if sets_type:
             await require(Exchanges.set_defaults, Resource(tenant, name))
-            self._broker.exchanges.check_level("a default queue type")
         if sets_labels:
             await require(NamespaceLabels.set, Resource(tenant, name))
         is_new = False

@@ -36,7 +36,6 @@ from broker.features.groups.coordinator import Coordinator, GroupContext
 from broker.features.groups.store import GroupStore
 from broker.settings import GroupLimits
 from magnetar.errors import NotOwner
-from metadata.levels import CONVERTED_GROUPS
 from tests.broker.records import decode, encode
 
 ID, TIMEOUT_MS = b"t" * 16, 60_000
@@ -46,10 +45,10 @@ class Harness:
     """A coordinator whose records are durable at once. Its clock moves only on request."""
 
     def __init__(self) -> None:
-        self.level, self.size, self.records, self.now_s = CONVERTED_GROUPS, 6, [], 1.0
+        self.size, self.records, self.now_s = 6, [], 1.0
         clock = SimpleNamespace(monotonic_s=lambda: self.now_s, wall_ms=lambda: 1)
         limits = GroupLimits(initial_rebalance_delay_s=0)
-        self._context = GroupContext(limits, clock, Random(0), lambda: self.level, lambda: None)
+        self._context = GroupContext(limits, clock, Random(0), lambda: None)
         self.coordinator = Coordinator(self, GroupStore(), self._write, self._context)
 
     def refuse_if_closing(self) -> None: ...
@@ -297,10 +296,9 @@ async def test_a_classic_member_that_does_not_join_again_is_removed(harness):
     assert await harness.settle(new) == [6]
 
 
-@pytest.mark.parametrize("reason", ["old broker", "own assignor", "invalid request"])
+@pytest.mark.parametrize("reason", ["own assignor", "invalid request"])
 async def test_a_refused_conversion_changes_nothing(harness, reason):
     old, new = Classic(harness, False), Modern(harness, "new")
-    harness.level -= reason == "old broker"
     if reason == "own assignor":
         old.protocol, old.user_data = "stream", b"tasks"
     new.assignor = "unknown" if reason == "invalid request" else ""
@@ -313,10 +311,9 @@ async def test_a_refused_conversion_changes_nothing(harness, reason):
     assert (harness.records, harness.is_converted) == (records, False)
 
 
-@pytest.mark.parametrize("reason", ["old broker", "other type", "other assignor", "bad metadata"])
+@pytest.mark.parametrize("reason", ["other type", "other assignor", "bad metadata"])
 async def test_a_converted_group_refuses_a_classic_member_that_does_not_fit(harness, reason):
     await harness.settle(Modern(harness, "new"), Classic(harness, False))
-    harness.level -= reason == "old broker"
     request = Classic(harness, False).join_request()
     protocols = {
         "other assignor": {"sticky": request.member.protocols["range"]},

@@ -24,7 +24,6 @@ from magnetar.errors import (
     TransactionNotFound,
 )
 from magnetar.topic import TopicName
-from metadata.levels import TRANSACTIONS
 from tests.broker.features.transactions.conftest import (
     LIMITS,
     OTHER,
@@ -207,10 +206,3 @@ async def test_a_forgotten_outcome_is_reported_as_unknown(made):
 
     with pytest.raises(TransactionNotFound):
         await first.commit()
-
-
-async def test_transactions_wait_until_every_broker_can_read_them(node):
-    node.broker.parts.level.hold(TRANSACTIONS - 1, 0)
-
-    with pytest.raises(NotSupported, match="older release"):
-        await Transaction.begin(node)

@@ -9,7 +9,6 @@ import pytest
 from broker.protocols.amqp.methods import Method
 from broker.settings import BrokerLimits
 from magnetar import ConsumerType
-from metadata.levels import LEVEL
 from tests.broker.protocols.amqp.brokers import cluster, raw, short_leases
 from tests.broker.protocols.amqp.raw import Closed
 from tests.client.resizing.keyed import WAIT_MS
@@ -50,14 +49,6 @@ async def test_a_size_limit_that_is_set_holds_even_if_it_equals_the_default(clus
     raw.start_publishing("q", bytes(5 * MIB + 1))
 
     assert await raw.confirmed() == [1]
-
-
-async def test_the_default_size_limit_holds_while_a_broker_is_older(cluster, monkeypatch):
-    monkeypatch.setattr("broker.features.queues.limits.LARGE_MESSAGES", LEVEL + 1)
-    raw = await cluster.client(await cluster.add())
-
-    with pytest.raises(Closed, match=r"406.*accepts 5,242,880"):
-        await raw.publish("q", bytes(5 * MIB + 1))
 
 
 async def test_limits_on_unacknowledged_messages_that_are_set_replace_a_queues(cluster, raw):

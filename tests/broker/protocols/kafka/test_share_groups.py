@@ -18,7 +18,6 @@ from broker.protocols.kafka.share_configs import GROUP, ShareConfigs
 from broker.settings import GroupLimits
 from magnetar import ConsumerType, DeadLetterPolicy, InitialPosition
 from metadata import paths
-from metadata.levels import LEVEL
 from metadata.store import child_names
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
@@ -446,16 +445,6 @@ async def test_a_member_without_heartbeats_is_removed(node, raw, join, loaded, m
 
     [found] = (await raw.call(shares.ShareGroupDescribeRequest(["g"]))).groups
     assert (found.state, [*found.members]) == ("Empty", [])
-
-
-async def test_nothing_is_stored_while_a_broker_is_older(made, raw, monkeypatch):
-    monkeypatch.setattr("broker.features.groups.share_requests.SHARE_GROUPS", LEVEL + 1)
-
-    assert (await ShareMember(raw.call, "m").heartbeat("t")).error == Code.UNSUPPORTED_VERSION
-    assert await configure(raw, EARLIEST)
-
-    folder = paths.share_groups_of("public", "default")
-    assert not await child_names(made.store.open_session(), folder)
 
 
 async def test_the_groups_of_a_namespace_end_with_it(made, node, sdk):

@@ -269,11 +269,3 @@ async def test_connections_are_limited_and_idle_ones_are_closed(made):
                 await second.metadata("t")
             with pytest.raises(ConnectionError):
                 await first.frame()
-
-
-async def test_nothing_is_stored_while_a_broker_of_an_older_release_runs(node, raw, monkeypatch):
-    monkeypatch.setattr(node.broker.parts.level, "update", lambda _brokers: 11)
-
-    assert (await raw.produce("t", wire.batch(b"a"))).error == Code.NOT_LEADER_OR_FOLLOWER
-    assert await raw.commit("g", "t", 0) == Code.NOT_COORDINATOR
-    assert (await raw.trim("t", 0)).error == Code.NOT_LEADER_OR_FOLLOWER

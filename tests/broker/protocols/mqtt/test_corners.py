@@ -11,7 +11,6 @@ from broker.features.mqtt.events_pb2 import Event
 from broker.features.mqtt.feature import Mqtt
 from broker.settings import MqttLimits
 from magnetar.errors import ConnectionFailed
-from metadata.levels import NO_BOUND
 from tests.broker.protocols.mqtt.offline_sessions import HOW, numbers, offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, packet
 from tests.support.waiting import eventually
@@ -192,20 +191,6 @@ async def test_a_session_with_a_short_queue_reads_its_backlog_once(empty_cluster
 
     assert await one.payloads(100) == numbers(0, 100)
     assert sum(counted) <= 200
-
-
-async def test_beside_an_older_broker_a_client_that_hoards_retained_messages_is_refused_first(
-    empty_cluster, monkeypatch
-):
-    monkeypatch.setattr("broker.features.mqtt.retained.limit.RETAINED_RUNS", NO_BOUND)
-    await empty_cluster.add(mqtt=MqttLimits(queued_per_topic=10))
-    hoarder, other = await empty_cluster.client(receive_maximum=1), await empty_cluster.client()
-    await other.publish("a", b"1", retain=True)
-
-    for _ in range(2):
-        assert (await hoarder.subscribe(*["#"] * 50))[-1] == 0x97
-
-    assert await other.subscribe("a") == [1]
 
 
 async def test_required_encryption_refuses_only_new_wills(cluster):

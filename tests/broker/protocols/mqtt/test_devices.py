@@ -10,9 +10,7 @@ import aiohttp
 import pytest
 from typer.testing import CliRunner
 
-from broker.features.mqtt.events_pb2 import Origin
 from broker.features.mqtt.feature import Mqtt
-from broker.protocols.mqtt.connection import MqttConnection
 from broker.settings import MqttLimits
 from magnetar.admin.device_values import DeviceSubscription, DeviceTopic, DeviceWill
 from magnetar.admin.inspection_values import Subject
@@ -207,18 +205,6 @@ async def test_a_connection_is_described_after_a_move_and_cannot_resume_an_ended
 
     assert await lamp.closed()
     assert not (await cluster.client("lamp", **PERSISTENT)).session_present
-
-
-@extended
-async def test_a_client_of_an_older_broker_gets_a_reason_that_this_broker_knows(
-    cluster, monkeypatch
-):
-    monkeypatch.setattr(MqttConnection, "_origin", lambda *_: Origin())
-    admin, lamp = (await cluster.sdk()).admin, await cluster.client("lamp")
-
-    assert (await admin.devices.get("lamp")).connection.protocol_version == ""
-    await admin.devices.disconnect("lamp")
-    assert await lamp.closed() == 0x80
 
 
 @extended

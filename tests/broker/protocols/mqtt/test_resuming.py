@@ -257,21 +257,6 @@ async def test_connections_end_when_no_owner_is_found_in_time(cluster):
     assert "mqtt.login_timeout_s" in one.properties["reason_string"]
 
 
-async def test_beside_an_older_broker_clients_reconnect_without_a_will(cluster, monkeypatch):
-    await cluster.client()
-    assert not cluster.topic.features.get(Mqtt).prevents_moving
-    watcher = await watching(cluster)
-    monkeypatch.setattr("broker.features.mqtt.clients.MQTT_FLEETS", 1_000)
-    one = await cluster.client("a", will=Will(WILLS, b"a"))
-    assert cluster.topic.features.get(Mqtt).prevents_moving
-
-    await cluster.reload("unload")
-
-    assert await one.closed() == 0x8B
-    await cluster.client("a")
-    assert not await wills_of(watcher)
-
-
 async def test_a_deletion_during_a_hand_off_is_not_reported_as_done_without_effect(cluster):
     await cluster.client()
     topic, broker = cluster.topic, cluster.owner.broker

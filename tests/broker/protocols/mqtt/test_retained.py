@@ -9,11 +9,14 @@ import pytest
 
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.retained import reader
+from broker.features.mqtt.retained.keys import key_of
+from broker.features.mqtt.retained.reader import RetainedReader
+from broker.features.mqtt.retained.storage import RetainedStorage
 from broker.features.mqtt.retained.table import RetainedTable
+from broker.features.mqtt.state.records import Queued
 from broker.settings import MqttLimits
 from ledger.retained_store import RetainedStore
 from magnetar.errors import EntryNotFound, NotEnoughBookies
-from metadata.levels import NO_BOUND
 from metadata.retained import NO_RETAINED
 from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed
@@ -28,8 +31,6 @@ from tests.broker.protocols.mqtt.retaining import (
     until_stored,
 )
 from tests.support.waiting import eventually
-
-LEVEL = "broker.features.mqtt.retained.limit.RETAINED_RUNS"
 
 
 @pytest.fixture
@@ -206,19 +207,23 @@ async def test_each_exact_subscription_of_a_hub_costs_one_lookup(empty_cluster, 
     assert len(lookups) == 500
 
 
-async def test_beside_an_older_broker_the_format_stays_and_its_copies_survive_the_upgrade(
-    empty_cluster, monkeypatch
-):
+async def test_copies_that_release_0_3_has_queued_outlive_the_first_run(empty_cluster, monkeypatch):
+    def queue_copies(reader, session, _filter) -> None:
+        delivery = cluster.topic.features.get(Mqtt).coordinator._delivery
+        for name in NAMES:
+            ordinal = reader._table.get(key_of(name)).ordinal
+            delivery.queue(session, Queued(session.id, ordinal, 1, True, b"", True))
+
     cluster = empty_cluster
-    monkeypatch.setattr(LEVEL, NO_BOUND)
+    monkeypatch.setattr(RetainedReader, "start", queue_copies)
+    monkeypatch.setattr(RetainedStorage, "_is_flush_due", False)
     await cluster.add(mqtt=SMALL)
-    await retain(publisher := await cluster.client(), NAMES)
+    await retain(await cluster.client(), NAMES)
     one = await cluster.client("s", **PERSISTENT, receive_maximum=1)
     await one.subscribe("#")
     await one.disconnect()
     store = cluster.topic.features.get(Mqtt).store
     assert stored_of(cluster) == NO_RETAINED and store.by_client["s"].retained is None
-    assert await publisher.publish("large", bytes(20_000), retain=True) == 0x97
 
     monkeypatch.undo()
     await cluster.topic.maintain()
@@ -228,7 +233,6 @@ async def test_beside_an_older_broker_the_format_stays_and_its_copies_survive_th
 
     one = await cluster.client("s", **PERSISTENT)
     assert [x.topic for x in await one.receive(30)] == NAMES
-    assert await one.publish("large", bytes(20_000), retain=True) == 0
 
 
 async def test_messages_stay_in_the_state_until_their_run_is_listed(cluster, monkeypatch):

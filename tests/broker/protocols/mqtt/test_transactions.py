@@ -60,18 +60,3 @@ async def test_only_a_session_with_too_many_deferred_messages_waits(
     await (transaction.commit() if commits else transaction.abort())
     expected = [*(sent if commits else ()), b"plain"]
     assert await hub.payloads(len(expected)) == expected
-
-
-async def test_routing_waits_while_an_older_broker_may_own_the_topic(cluster, monkeypatch):
-    monkeypatch.setattr(Routing, "can_defer", False)
-    sdk, hub = await cluster.sdk(), await cluster.client()
-    await hub.subscribe("#")
-    producer, transaction = await sdk.create_producer("mqtt"), sdk.transaction()
-    await producer.send(b"committed", transaction=transaction)
-    await producer.send(b"plain")
-    await hub.sync()
-    assert not cluster.topic.features.get(Mqtt).store.routed_ordinal
-
-    await transaction.commit()
-
-    assert await hub.payloads(2) == [b"committed", b"plain"]

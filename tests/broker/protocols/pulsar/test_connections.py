@@ -14,7 +14,6 @@ from broker.settings import PulsarLimits
 from magnetar import Client, InitialPosition
 from magnetar.entry.pulsar import split
 from magnetar.runtime.network import Address
-from metadata.levels import EXTENDED_ENTRIES
 from server.local.ports import LOOPBACK, free_port
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker, refusal
 from tests.broker.protocols.pulsar.raw import Refused, connected
@@ -100,8 +99,6 @@ async def test_what_is_not_supported_is_refused_and_creates_nothing():
             await refusal(client.open_producer("no://such/name")),
             await refusal(client.open_producer(TOPIC, access_mode=9)),
         ]
-        node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
-        codes.append(await refusal(client.open_producer(TOPIC)))
 
         assert set(codes) == {Code.NOT_ALLOWED}
         missing = client.request("get_partitions", "partitions", topic=TOPIC, may_create=False)

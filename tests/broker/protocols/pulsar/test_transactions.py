@@ -9,7 +9,6 @@ import pytest
 from broker.api.internal_topics import TRANSACTION_TOPICS
 from broker.features.transactions.api import PULSAR_ASSIGNMENT
 from broker.protocols.pulsar.errors import Code
-from metadata.levels import TRANSACTIONS
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import ORDERS, access, bearer, get, prepare
 from tests.broker.features.transactions.conftest import RELOADS
@@ -60,8 +59,6 @@ async def test_a_client_finds_its_coordinators_without_creating_anything():
             await refusal(Transaction.begin(client, timeout_ms=0)),
             await refusal(Transaction.begin(client, timeout_ms=(1 << 64) - 1)),
         ]
-        node.broker.parts.level.hold(TRANSACTIONS - 1, 0)
-        codes.append(await refusal(Transaction.begin(client)))
         assert set(codes) == {Code.NOT_ALLOWED}
         assert [*await sdk.admin.tenants.list()] == ["public"]
 

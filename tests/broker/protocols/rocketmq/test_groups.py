@@ -129,7 +129,7 @@ async def test_the_order_of_a_group_changes_while_it_consumes(
 
 
 @pytest.mark.extended
-async def test_only_a_fifo_group_retries_in_its_push_consumers(nodes, raw, set_policy, monkeypatch):
+async def test_only_a_fifo_group_retries_in_its_push_consumers(raw, set_policy):
     async def settings_of(group: str) -> tuple[bool, int]:
         async with raw.telemetry(client_type=pb.PUSH_CONSUMER, group=group) as stream:
             delays = stream.settings.backoff_policy.customized_backoff.next
@@ -137,12 +137,6 @@ async def test_only_a_fifo_group_retries_in_its_push_consumers(nodes, raw, set_p
 
     await set_policy(ORDER, "f:fifo,n:none")
     assert [await settings_of(one) for one in "fng"] == [(True, 10), (False, 7_200), (False, 7_200)]
-
-    for node in nodes:  # an older broker would keep the order, and its consumers would conflict
-        monkeypatch.setattr(node.broker, "format_level", lambda: 12)
-    await send_tagged(raw, "t", "a", "b", message_group="k")
-    assert await settings_of("f") == (False, 7_200)
-    assert bodies(await raw.receive("t", "n", wait_ms=5_000)) == [b"a"]
 
 
 @pytest.mark.extended

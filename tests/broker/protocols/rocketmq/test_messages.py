@@ -174,15 +174,6 @@ async def test_invalid_and_unsupported_requests_are_refused(raw, sdk):
         await sdk.admin.topics.stats("new")
 
 
-async def test_a_cluster_with_an_older_server_refuses_the_new_formats(nodes, raw, monkeypatch):
-    for node in nodes:
-        monkeypatch.setattr(node.broker, "format_level", lambda: 11)
-
-    for call in (raw.receive("t"), raw.send_half("t", b"a")):
-        with pytest.raises(Refused, match="UNSUPPORTED"):
-            await call
-
-
 async def test_a_stopping_broker_ends_its_streams(made):
     async with made.broker("b1", rocketmq_port=0) as node, connected(node.rocketmq_address) as raw:
         async with raw.telemetry("t") as stream:

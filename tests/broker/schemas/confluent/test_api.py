@@ -338,16 +338,6 @@ async def test_limits(api, monkeypatch):
     assert await api.register("other", V0) == -42201
 
 
-async def test_nothing_is_stored_while_an_older_broker_runs(made, node, api):
-    node.broker.parts.level.hold(11, 0)
-    before = await stored(made)
-
-    assert await api.register("s", V0) == -50001
-    assert "upgraded" in api.message
-    assert await api("PUT", "mode", {"mode": "IMPORT"}) == 50001
-    assert await stored(made) == before
-
-
 async def test_each_call_needs_its_permission(made):
     async with made.broker("b1", access=access()) as node, client(node, "boss") as admin:
         await prepare(node)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from dataclasses import replace
 from pathlib import Path
 
 import aiohttp
@@ -12,14 +11,13 @@ import pytest
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 
 from broker.api.internal_topics import TRANSACTION_TOPICS
-from broker.cluster.leaders import Leaders
 from broker.protocols.rpc.administration.transaction_calls import TransactionCalls
 from magnetar import Client, ConsumerType
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
-    NotSupported,
+    OperationTimeout,
     ResourceNotFound,
     TransactionAborted,
     Unauthorized,
@@ -312,26 +310,20 @@ async def test_a_half_message_is_listed_diagnosed_and_rolled_back(
         assert rocketmq.bodies(await raw.take("t")) == [b"kept"]
 
 
-async def test_an_older_broker_is_named_and_not_asked_to_abort(world: World, monkeypatch) -> None:
+async def test_a_broker_that_does_not_list_is_named(world: World, monkeypatch) -> None:
     topic, admin = await world.topic(), world.client.admin
     transaction = await sdk_transaction(world.client, topic)
     (row,) = await listed(world.client)
-    serve, leader_of = TransactionCalls.ListTransactions, Leaders.leader_of
+    serve = TransactionCalls.ListTransactions
 
     async def unless_forwarded(self, request, reply):
         if request.forwarded:
-            raise NotSupported("an older release")
+            raise OperationTimeout("it is too busy")
         await serve(self, request, reply)
-
-    async def older(self, *arguments, **options):
-        return replace(await leader_of(self, *arguments, **options), level=12)
 
     with monkeypatch.context() as patch:
         patch.setattr(TransactionCalls, "ListTransactions", unless_forwarded)
-        patch.setattr(Leaders, "leader_of", older)
-        assert "upgrade" in (await admin.transactions.list()).page.unanswered["b2"]
+        assert "b2" in (await admin.transactions.list()).page.unanswered
         with pytest.raises(ConnectionFailed, match="broker b2 may have it"):
             await admin.transactions.abort("nightly", namespace=row.namespace)
-        with pytest.raises(NotSupported, match="upgrade"):
-            await admin.transactions.abort(row.id, namespace=row.namespace)
     await transaction.commit()
