@@ -56,6 +56,7 @@ Limits:
 Upgrades, backups and security:
 
 - `levels`: finds the newest data format that all running processes can read
+- `minimum_level`: keeps servers from starting beside those of a release that is too old
 - `held_level`: keeps brokers on the old data format for a while after a rolling upgrade
 - `backups`: the running backup, the last results, and the deletions that wait for it
 - `topic_restores`: the progress and the new ledgers of the last restore of one topic

@@ -9,20 +9,41 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Final
+from typing import Final, NamedTuple
 
 from magnetar.errors import MetadataError, NotFound
 from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.brokers import BrokerDirectory
 from metadata.cas import create_settled, put_settled
-from metadata.levels import GONE_S, LEVEL, SteadyLevel, common_level
+from metadata.levels import GONE_S, LEVEL, MINIMUM, SteadyLevel, common_level
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 
 RETRY_S: Final = 1.0
 
 _log = logging.getLogger(__name__)
+
+
+class Hold(NamedTuple):
+    """The record of the last broker that ran an older release. `gone_ms` is 0 while it runs."""
+
+    level: int
+    gone_ms: int
+    version: int
+
+    def gone_s(self, clock: Clock) -> float:
+        """Return the time since that broker stopped."""
+        return max(clock.wall_ms() - self.gone_ms, 0) / 1000 if self.gone_ms else 0
+
+
+async def read_hold(store: MetadataStore) -> Hold | None:
+    try:
+        record = await store.get(paths.HELD_LEVEL)
+    except NotFound:
+        return None
+    reader = RecordReader("held level", record.value)
+    return Hold(reader.number("level"), reader.number("gone_ms"), record.version)
 
 
 class HeldLevel:
@@ -39,12 +60,12 @@ class HeldLevel:
         "Recently" means within the last `GONE_S` seconds, according to the metadata. In that case
         `level` is limited to the old broker's format version. Raises MetadataError.
         """
-        if (found := await self._read()) is not None:
-            held, gone_ms, _ = found
-            self._old_broker_runs = not gone_ms
-            gone_s = max(self._clock.wall_ms() - gone_ms, 0) / 1000 if gone_ms else 0
-            if gone_s < GONE_S:
-                level.hold(held, gone_s)
+        found = await read_hold(self._store)
+        # A lower hold has ended, or a full stop has made it void. See `metadata.minimum_level`.
+        if found is not None and found.level >= MINIMUM:
+            self._old_broker_runs = not found.gone_ms
+            if (gone_s := found.gone_s(self._clock)) < GONE_S:
+                level.hold(found.level, gone_s)
 
     async def run(self) -> None:
         """Keep the metadata's record of old-release brokers up to date, until cancelled.
@@ -71,28 +92,14 @@ class HeldLevel:
         level = common_level(brokers)
         if not brokers or (level < LEVEL) == self._old_broker_runs:
             return
-        found = await self._read()
+        found = await read_hold(self._store)
         if level < LEVEL:
             value = encode_record({"level": level, "gone_ms": 0})
             if found is None:
                 await create_settled(self._store, paths.HELD_LEVEL, value)
-            elif found[:2] != (level, 0):
-                await put_settled(self._store, paths.HELD_LEVEL, value, found[2])
-        elif found is not None and not found[1]:
-            value = encode_record({"level": found[0], "gone_ms": self._clock.wall_ms()})
-            await put_settled(self._store, paths.HELD_LEVEL, value, found[2])
+            elif (found.level, found.gone_ms) != (level, 0):
+                await put_settled(self._store, paths.HELD_LEVEL, value, found.version)
+        elif found is not None and not found.gone_ms:
+            value = encode_record({"level": found.level, "gone_ms": self._clock.wall_ms()})
+            await put_settled(self._store, paths.HELD_LEVEL, value, found.version)
         self._old_broker_runs = level < LEVEL
-
-    async def _read(self) -> tuple[int, int, int] | None:
-        """Read the record of the last broker that ran an older release. Return None if there is no
-        record.
-
-        The result is (the broker's format version, its stop time in ms, the record's version). The
-        stop time is 0 while the broker is running.
-        """
-        try:
-            record = await self._store.get(paths.HELD_LEVEL)
-        except NotFound:
-            return None
-        reader = RecordReader("held level", record.value)
-        return reader.number("level"), reader.number("gone_ms"), record.version

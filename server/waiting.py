@@ -1,4 +1,4 @@
-"""Waits for the metadata store at startup, and serves health checks meanwhile."""
+"""Waits at startup until a server can join the cluster, and serves health checks meanwhile."""
 
 from __future__ import annotations
 
@@ -9,14 +9,17 @@ from typing import Final
 
 from aiohttp import web
 
-from magnetar.errors import ConnectionFailed
+from magnetar.errors import ConnectionFailed, ConnectionLoss, SessionExpired
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
+from metadata.minimum_level import why_too_old
 from metadata.store import MetadataStore
 from serverlib.http_server import open_admin_port
 from serverlib.runtime.tls import Tls
 
 RETRY_S: Final = 0.5
+REMINDER_S: Final = 30.0
+"""The time between two warnings about old servers."""
 
 _log = logging.getLogger(__name__)
 
@@ -31,18 +34,17 @@ async def session_when_available(
 ) -> AsyncIterator[MetadataStore]:
     """Open a metadata session for an `async with` block, retrying until a metadata server responds.
 
-    Only an unreachable server causes a retry. Errors such as a refused login propagate. During the
-    wait, health checks are served on `admin_listen`. That port is released once the session is
-    open.
+    Only an unreachable server causes a retry. Errors such as a refused login propagate. The block
+    also waits for servers below the minimum format level to leave. That is no error, because a
+    registration outlives a crash. During the wait, health checks are served on `admin_listen`. That
+    port is released before the block begins.
     """
-    reason = "connecting"
+    reason = "waiting for the metadata store: connecting"
 
     async def respond(request: web.Request) -> web.Response:
         if request.path == "/healthz":
             return web.Response(text="ok\n")
-        return web.Response(
-            text=f"not ready: waiting for the metadata store: {reason}\n", status=503
-        )
+        return web.Response(text=f"not ready: {reason}\n", status=503)
 
     application = web.Application()
     application.router.add_route("*", "/{path:.*}", respond)
@@ -56,9 +58,23 @@ async def session_when_available(
                     store = await stack.enter_async_context(open_session())
                     break
                 except ConnectionFailed as error:
-                    reason = str(error)
-                _log.warning("waiting for the metadata store: %s", reason)
+                    reason = f"waiting for the metadata store: {error}"
+                _log.warning("%s", reason)
+                await clock.sleep(RETRY_S)
+            remind_at_s = clock.monotonic_s()
+            while reason := await _why_not_join(store, clock):
+                if clock.monotonic_s() >= remind_at_s:
+                    remind_at_s = clock.monotonic_s() + REMINDER_S
+                    _log.warning("%s", reason)
                 await clock.sleep(RETRY_S)
         finally:
             await runner.cleanup()
         yield store
+
+
+async def _why_not_join(store: MetadataStore, clock: Clock) -> str:
+    try:
+        reason = await why_too_old(store, clock)
+    except (ConnectionLoss, SessionExpired) as error:
+        return f"waiting for the metadata store: {error}"
+    return reason and f"waiting to join the cluster: {reason}"

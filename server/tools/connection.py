@@ -13,9 +13,11 @@ from ledger.offload.store import OffloadStore
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
+from magnetar.errors import NotSupported
 from magnetar.runtime.clock import SystemClock
 from metadata.bookies import BookieRepository
 from metadata.cluster import ClusterKeys, read_cluster
+from metadata.minimum_level import why_too_old
 from metadata.store import MetadataStore
 from server.object_stores import ObjectStores
 from server.security import Security
@@ -27,10 +29,14 @@ _LIMITS: Final = RepairLimits(rate_bytes=128 << 20, check_interval_s=2.0)
 
 
 @asynccontextmanager
-async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
+async def connected(
+    options: Mapping[str, Any], *, any_release: bool = False
+) -> AsyncIterator[Cluster]:
     """Connect to the cluster that a command's options name.
 
-    Raises ConnectionFailed, or NotFound if the cluster is not initialized.
+    Raises ConnectionFailed, or NotFound if the cluster is not initialized. Without
+    `any_release`, raises NotSupported if servers are too old: they could not read what a tool
+    writes, and their copies would look lost.
     """
     security = Security.of(options)
     tls = security.load_tls()
@@ -38,6 +44,8 @@ async def connected(options: Mapping[str, Any]) -> AsyncIterator[Cluster]:
         security.session(options["metadata"], tls) as store,
         connected_to(store, tls) as parts,
     ):
+        if not any_release and (reason := await why_too_old(store, parts.clock)):
+            raise NotSupported(f"cannot work on this cluster: {reason}")
         yield parts
 
 

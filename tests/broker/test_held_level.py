@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.brokers import BrokerRegistration, BrokerRepository
-from metadata.levels import GONE_S, LEVEL, REPLICATION
+from metadata.levels import GONE_S, LEVEL, MINIMUM
 from tests.broker.world import world
 from tests.support.waiting import eventually
 
 GOLDEN = Path(__file__).parent.parent / "metadata/golden/held_level.v1.json"
-OLD = BrokerRegistration(BrokerId("old"), "life", Address("127.0.0.1", 1), level=REPLICATION)
+RUNNING = GOLDEN.read_bytes().strip().replace(b'"level":7', b'"level":%d' % MINIMUM)
+OLD = BrokerRegistration(BrokerId("old"), "life", Address("127.0.0.1", 1), level=MINIMUM)
 
 
 async def test_the_last_broker_of_an_upgrade_waits_like_the_others():
@@ -26,24 +29,27 @@ async def test_the_last_broker_of_an_upgrade_waits_like_the_others():
             return known and (await session.get(paths.HELD_LEVEL)).value
 
         async def has_gone():
-            return await stored() != GOLDEN.read_bytes().strip()
+            return await stored() != RUNNING
 
         await brokers.register(OLD)
-        await eventually(stored, GOLDEN.read_bytes().strip())
+        await eventually(stored, RUNNING)
         await brokers.unregister(OLD.broker_id)
         await eventually(has_gone)
         await made.stop(first)
 
         last = await made.broker("b2")
 
-        assert last.broker.parts.site.level() == REPLICATION
+        assert last.broker.parts.site.level() == MINIMUM
         last.clock.ahead_s += GONE_S
         assert last.broker.parts.site.level() == LEVEL
 
 
-async def test_a_broker_that_starts_long_after_an_upgrade_does_not_wait():
+@pytest.mark.parametrize(
+    "record", [b'{"gone_ms":1000,"level":%d,"v":1}' % MINIMUM, GOLDEN.read_bytes().strip()]
+)
+async def test_a_hold_that_has_ended_or_is_below_the_minimum_delays_no_format(record):
     async with world() as made:
         session = made.ground.embedded.open_session()
-        await session.create(paths.HELD_LEVEL, b'{"gone_ms":1000,"level":7,"v":1}')
+        await session.create(paths.HELD_LEVEL, record)
 
         assert (await made.broker()).broker.parts.site.level() == LEVEL

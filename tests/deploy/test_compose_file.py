@@ -102,7 +102,7 @@ def test_the_project_has_a_name_of_its_own() -> None:
 def test_the_tools_that_doctor_names_need_no_options_in_a_broker(command, monkeypatch) -> None:
     given = {}
 
-    def record(context, _tool):
+    def record(context, _tool, **_options):
         given.update(context.params)
         raise typer.Exit
 

@@ -5,7 +5,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration, decode_bookie, encode_bookie
 from metadata.brokers import BrokerRegistration, decode_broker, encode_broker
-from metadata.levels import FIRST_LEVEL, GONE_S, SteadyLevel, common_level
+from metadata.levels import FIRST_LEVEL, GONE_S, LEVEL, MINIMUM, SteadyLevel, common_level
 
 HERE = Address("host", 1)
 
@@ -24,16 +24,22 @@ def test_a_level_is_announced():
 
 
 def test_a_process_that_announces_none_reads_the_first_level():
-    assert b"level" not in encode_broker(broker(FIRST_LEVEL), 1)
-    assert decode_broker(encode_broker(broker(FIRST_LEVEL), 1)).level == FIRST_LEVEL
+    stored = b'{"address":"host:1","id":"b","incarnation":"life","v":1}'
+
+    assert decode_broker(stored).level == decode_bookie(stored).level == FIRST_LEVEL
 
 
 def test_the_oldest_process_decides():
-    assert common_level([broker(3), bookie(2), broker(5)]) == 2
+    assert common_level([broker(LEVEL + 1), bookie(LEVEL), broker(LEVEL + 2)]) == LEVEL
 
 
-def test_with_nobody_registered_only_the_first_level_is_certain():
-    assert common_level([]) == FIRST_LEVEL
+def test_no_level_is_below_the_minimum():
+    level = SteadyLevel(SystemClock())
+
+    assert common_level([]) == common_level([broker(LEVEL), bookie(1)]) == MINIMUM
+    level.hold(MINIMUM - 1, 0)
+    assert level.update([broker(LEVEL)]) == MINIMUM
+    assert level.update([broker(LEVEL), broker(MINIMUM - 1)]) == MINIMUM
 
 
 def test_an_older_process_that_is_gone_for_a_moment_still_decides():
@@ -41,14 +47,14 @@ def test_an_older_process_that_is_gone_for_a_moment_still_decides():
     now_s = 0.0
     clock.monotonic_s = lambda: now_s  # type: ignore[method-assign]
     level = SteadyLevel(clock)
-    assert level.update([]) == FIRST_LEVEL
-    assert level.update([broker(2)]) == 2
-    assert level.update([broker(2), broker(1)]) == 1
+    assert level.update([]) == MINIMUM
+    assert level.update([broker(LEVEL)]) == LEVEL
+    assert level.update([broker(LEVEL), broker(MINIMUM)]) == MINIMUM
 
     now_s = 10 * GONE_S
-    assert level.update([broker(2)]) == 1
+    assert level.update([broker(LEVEL)]) == MINIMUM
     now_s += GONE_S - 1
-    assert level.update([broker(2)]) == 1
+    assert level.update([broker(LEVEL)]) == MINIMUM
     now_s += 1
-    assert level.update([broker(2)]) == 2
-    assert level.update([broker(2), broker(1)]) == 1
+    assert level.update([broker(LEVEL)]) == LEVEL
+    assert level.update([broker(LEVEL), broker(MINIMUM)]) == MINIMUM

@@ -1,4 +1,4 @@
-"""Brokers and bookies that start before their metadata store."""
+"""Brokers and bookies that start before their metadata store, or beside servers that are too old."""
 
 import asyncio
 from contextlib import asynccontextmanager
@@ -6,14 +6,19 @@ from contextlib import asynccontextmanager
 import aiohttp
 import pytest
 
-from magnetar.errors import ConnectionFailed, NotFound, Unauthorized
+from magnetar.errors import ConnectionFailed, NotFound, NotSupported, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
+from metadata.bookies import BookieRegistration, BookieRepository
+from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
+from metadata.levels import MINIMUM
 from server import parts, storage_parts, waiting
 from server.local.ports import free_port
 from server.security import Security
+from server.tools.connection import connected
+from server.tools.health import health
 from tests.support.waiting import eventually
 
 ANY_PORT = Address("127.0.0.1", 0)
@@ -79,6 +84,48 @@ async def test_a_server_says_why_it_waits_and_then_serves(metadata, server, http
         assert (await get(http, "/readyz"))[0] == 200
     finally:
         await server.__aexit__(None, None, None)
+
+
+async def test_a_server_waits_without_registering_until_an_old_server_has_left(
+    metadata, server, http, caplog
+):
+    old = metadata.store.open_session()
+    await initialize_cluster(old, random_bytes=bytes, clock=SystemClock())
+    await BrokerRepository(old).register(BrokerRegistration("b1", "", ANY_PORT, level=MINIMUM - 1))
+    metadata.error = None
+    starting = asyncio.ensure_future(server.__aenter__())
+    await eventually(lambda: "upgrade all servers to 0.6 first" in caplog.text or starting.done())
+
+    status, text = await get(http, "/readyz")
+    assert status == 503
+    assert "servers older than release 0.6 are registered: broker b1;" in text
+    assert await get(http, "/healthz") == (200, "ok\n")
+    assert [one.broker_id for one in await BrokerRepository(old).list()] == ["b1"]
+    assert await BookieRepository(old).list() == []
+    await old.close()
+    await starting
+    try:
+        assert (await get(http, "/readyz"))[0] == 200
+    finally:
+        await server.__aexit__(None, None, None)
+
+
+async def test_a_tool_refuses_a_cluster_with_an_old_server_which_health_names(
+    metadata, monkeypatch
+):
+    old = metadata.store.open_session()
+    await initialize_cluster(old, random_bytes=bytes, clock=SystemClock())
+    await BookieRepository(old).register(BookieRegistration("k1", ANY_PORT, None, level=14))
+    metadata.error = None
+    monkeypatch.setattr(Security, "of", lambda _options: Security())
+
+    with pytest.raises(NotSupported, match=r"bookie k1; upgrade all servers to 0\.6 first"):
+        async with connected({"metadata": "zk://unused"}):
+            pass
+    async with connected({"metadata": "zk://unused"}, any_release=True) as cluster:
+        problems = [one.problem for one in (await health(cluster)).problems]
+
+    assert any(one.startswith("bookie k1 is older than release 0.6") for one in problems)
 
 
 async def test_a_server_that_is_stopped_while_it_waits_closes_its_port(metadata, server, http):

@@ -32,6 +32,8 @@ from magnetar.ids import BookieId
 from metadata.bookie_marks import BookieMark
 from metadata.bookies import BookieRegistration
 from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
+from metadata.levels import MINIMUM, MINIMUM_RELEASE
+from metadata.minimum_level import below_minimum
 from metadata.replication_lag import PeerLag
 
 _FEWER_COPIES: Final = "its messages have one copy fewer"
@@ -71,6 +73,16 @@ def of_servers(servers: Servers) -> Iterator[Finding]:
     if not servers.brokers:
         yield Finding(
             CRITICAL, Code.NO_BROKER, "no broker runs", "clients cannot connect", "start a broker"
+        )
+    for name, level in below_minimum(servers.brokers, roster.running.values()).items():
+        yield Finding(
+            CRITICAL,
+            Code.SERVER_TOO_OLD,
+            f"{name} is older than release {MINIMUM_RELEASE}: its format level is {level}, and the"
+            f" minimum is {MINIMUM}",
+            "it cannot work with upgraded servers, and those wait for it when they start",
+            f"stop it, and start it with release {MINIMUM_RELEASE} or newer",
+            _LIST_BROKERS if name.startswith("broker") else _LIST_BOOKIES,
         )
     if writable < servers.ack_quorum:
         yield Finding(

@@ -7,6 +7,7 @@ from ledger.repair.roster import Roster
 from magnetar.runtime.network import Address
 from metadata.bookies import BookieRegistration
 from metadata.brokers import BrokerRegistration
+from metadata.levels import MINIMUM
 
 
 def test_the_commands_for_failed_servers_need_no_particular_supervisor():
@@ -29,3 +30,16 @@ def test_the_commands_for_failed_servers_need_no_particular_supervisor():
         Code.METADATA_UNAVAILABLE: "magnetar doctor",
     }
     assert all("start" in one.remedy for one in findings)
+
+
+def test_each_server_below_the_minimum_level_is_critical():
+    address, levels = Address("host", 1), {"old": MINIMUM - 1, "previous": MINIMUM}
+    brokers = [BrokerRegistration(x, "", address, level=level) for x, level in levels.items()]
+    bookies = {x: BookieRegistration(x, address, None, level=level) for x, level in levels.items()}
+
+    findings = [*of_servers(Servers(brokers, [*bookies], Roster(bookies), None, 0))]
+
+    assert [(one.severity, one.code, one.problem.partition(":")[0]) for one in findings] == [
+        ("critical", Code.SERVER_TOO_OLD, "broker old is older than release 0.6"),
+        ("critical", Code.SERVER_TOO_OLD, "bookie old is older than release 0.6"),
+    ]

@@ -205,7 +205,7 @@ def test_the_contexts_of_the_user_stay(cluster, name):
 
 @pytest.mark.parametrize("command", ["fsck --repair", "cluster health", "cluster decommission b"])
 def test_the_tools_find_the_metadata_of_the_selected_local_cluster(cluster, command, monkeypatch):
-    def show_url(context, _tool):
+    def show_url(context, _tool, **_options):
         typer.echo(context.params["metadata"])
         raise typer.Exit
 

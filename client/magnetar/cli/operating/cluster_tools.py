@@ -52,13 +52,15 @@ ClusterMetadata = Annotated[
 ]
 
 
-def run_tool(context: typer.Context, tool: Callable[[Cluster], Awaitable[T]]) -> T:
+def run_tool(
+    context: typer.Context, tool: Callable[[Cluster], Awaitable[T]], *, any_release: bool = False
+) -> T:
     import asyncio
 
     from server.tools.connection import connected
 
     async def run() -> T:
-        async with connected(context.params) as cluster:
+        async with connected(context.params, any_release=any_release) as cluster:
             return await tool(cluster)
 
     return asyncio.run(run())
@@ -71,7 +73,7 @@ def health(
     load_server_packages()
     from server.tools.health import health
 
-    found = run_tool(context, health)
+    found = run_tool(context, health, any_release=True)
     if output.structured:
         dump(output, found)
     else:
