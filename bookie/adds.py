@@ -25,9 +25,9 @@ from bookie.record_batch import RecordBatch
 from bookie.space import SpaceGuard
 from bookie.states import StoredStates
 from bookie.stored_bodies import StoredBodies
-from ledger.add_frames import BAD_DIGEST_FLAG, AddRecords
+from ledger.add_frames import BAD_DIGEST_FLAG, RECOVERY_FLAG, STATE_FLAG, AddRecords
 from ledger.entry_group import table_bytes
-from ledger.wire import RECOVERY_FLAG, STATE_FLAG, AddRequest, OnStatus, Status
+from ledger.wire import AddRequest, OnStatus, Status
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.ids import EntryId
 

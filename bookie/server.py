@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -23,7 +23,6 @@ from bookie.storage import BookieStorage
 from ledger.add_frames import (
     BAD_DIGEST_FLAG,
     AddRecords,
-    decode_add_batch,
     decode_add_records,
     encode_add_records_reply,
 )
@@ -35,12 +34,9 @@ from ledger.wire import (
     ReadReply,
     ReadRequest,
     Status,
-    decode_add,
     decode_message,
-    encode_add_reply,
     encode_read_lac_reply,
     encode_read_reply,
-    peek,
 )
 from magnetar.errors import InvalidFrame
 from magnetar.ids import BookieId
@@ -53,8 +49,6 @@ from serverlib.histogram import SECONDS, Histogram
 _MAX_HANDSHAKE_FRAME_BYTES: Final = 4096
 _SEND_BUFFER_BYTES: Final = 1 << 20
 """What a connection may buffer outside the memory budget."""
-_ADD: Final = int(Kind.ADD)
-_ADD_BATCH: Final = int(Kind.ADD_BATCH)
 _ADD_RECORDS: Final = int(Kind.ADD_RECORDS)
 _OK: Final = int(Status.OK)
 
@@ -153,8 +147,6 @@ class _ServerLink:
         self._closed = False
         self._loop = asyncio.get_running_loop()
         self._add_replies: list[bytes] = []
-        self._older_replies: list[tuple[int, int]] = []
-        """The request id and status of each add in an older broker's frames."""
         max_bytes = server.limits.max_unsent_bytes
         self._reads = _Reads(ReadAccount(self._storage.read_pool, max_bytes))
         self._fencing_reads = _Reads(ReadAccount(self._storage.recovery_pool, max_bytes))
@@ -168,13 +160,9 @@ class _ServerLink:
         try:
             if not self._ready:
                 self._on_handshake_frame(frame)
-            elif (kind := frame[0] if frame else None) == _ADD_RECORDS:
+            elif frame and frame[0] == _ADD_RECORDS:
                 request_id, records = decode_add_records(frame)
                 self._add(records, partial(self._reply_to_adds, request_id, self._now_s()))
-            elif kind in (_ADD, _ADD_BATCH):
-                adds = [decode_add(frame)] if kind == _ADD else decode_add_batch(frame)
-                reply = partial(self._reply_to_older_adds, peek(frame)[1], self._now_s())
-                self._add(AddRecords.of(adds), reply)
             else:
                 self._dispatch(frame)
         except InvalidFrame as error:
@@ -198,7 +186,6 @@ class _ServerLink:
         self._closed = True
         self._handshake_timer.cancel()
         self._add_replies.clear()
-        self._older_replies.clear()
         for task in [*self._reads.tasks, *self._fencing_reads.tasks]:
             task.cancel()
         self._link.close()
@@ -297,28 +284,16 @@ class _ServerLink:
             self._link.send(encode_read_lac_reply(request_id, known))
 
     def _reply_to_adds(self, request_id: int, began_s: float, statuses: bytearray) -> None:
-        if self._prepare_reply(began_s, statuses):
-            self._add_replies.append(encode_add_records_reply(request_id, statuses))
-
-    def _reply_to_older_adds(self, first_id: int, began_s: float, statuses: bytearray) -> None:
-        if self._prepare_reply(began_s, statuses):
-            self._older_replies += enumerate(statuses, first_id)
-
-    def _prepare_reply(self, began_s: float, statuses: bytearray) -> bool:
-        """Count the stored adds, and return whether a reply that is queued now will be sent."""
         self._server.add_seconds.observe_repeated(self._now_s() - began_s, statuses.count(_OK))
         if self._closed:
-            return False
-        if not (self._add_replies or self._older_replies):
+            return
+        if not self._add_replies:
             self._storage.pending.after_outcomes(self._send_add_replies)
-        return True
+        self._add_replies.append(encode_add_records_reply(request_id, statuses))
 
     def _send_add_replies(self) -> None:
         """Send the replies to all requests of a commit with one write."""
         replies, self._add_replies = self._add_replies, []
-        if self._older_replies:
-            replies += _merged_replies(self._older_replies)
-            self._older_replies.clear()
         if self._closed or not replies:
             return
         last = replies.pop()
@@ -327,19 +302,6 @@ class _ServerLink:
         self._link.send_now(last)
         if self._link.pending_bytes > self._server.limits.max_unsent_replies_bytes:
             self.refuse(Status.OVERLOADED, "the client does not read its replies")
-
-
-def _merged_replies(replies: list[tuple[int, int]]) -> Iterator[bytes]:
-    """Yield one ADD_REPLY for consecutive request ids that have the same status."""
-    first, status = replies[0]
-    count = 0
-    for request_id, next_status in replies:
-        if request_id == first + count and next_status == status:
-            count += 1
-        else:
-            yield encode_add_reply(first, Status(status), count)
-            first, status, count = request_id, next_status, 1
-    yield encode_add_reply(first, Status(status), count)
 
 
 def _logged(records: AddRecords, on_done: OnStatuses) -> OnStatuses:

@@ -1,16 +1,11 @@
-"""The frames that carry the adds of many ledgers to a bookie, on links that agreed on them.
+"""The frames that carry the adds of many ledgers to a bookie.
 
     ADD_RECORDS        u32 count | count x u8 flags | count x record (`ledger.record_header`)
                        flags: 1 recovery, 2 state
     ADD_RECORDS_REPLY  count x u8 status
-    ADD_BATCH          u32 count | count x (u64 ledger | i64 entry | i64 LAC | u8 flags |
-                       u32 digest | u32 length) | bodies
 
 Each follows a kind and a request id, as in `ledger.wire`. A bookie appends the records to its log
 unchanged, and replies once all have their outcome (R23).
-
-ADD_BATCH is for the servers of releases 0.3.0 to 0.5.0. Its adds have consecutive request ids, and
-the flags and replies of ADD.
 """
 
 from __future__ import annotations
@@ -18,7 +13,6 @@ from __future__ import annotations
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 from crc32c import crc32c
@@ -33,14 +27,9 @@ from ledger.record_header import (
 )
 from ledger.wire import (
     DIGESTED_FIELDS,
-    RECOVERY_FLAG,
-    STATE_FLAG,
     AddRequest,
     Kind,
-    OnStatus,
     Status,
-    add_flags,
-    checked_add,
     status_of,
 )
 from magnetar.errors import InvalidFrame
@@ -49,12 +38,13 @@ from magnetar.runtime.network import Buffer
 
 _COUNTED: Final = struct.Struct(">BQI")
 _REPLY: Final = struct.Struct(">BQ")
-_BATCHED_ADD: Final = struct.Struct(">QqqBII")
 _CHECKED_BYTES: Final = CHECKED_FIELDS.size
 _MAX_ENTRY_ID: Final = 2**63 - MAX_GROUP_ENTRIES
 _unpack_header: Final = RECORD_HEADER.unpack_from
 _pack_place: Final = DIGESTED_FIELDS.pack
 
+RECOVERY_FLAG: Final = 1
+STATE_FLAG: Final = 2
 BAD_DIGEST_FLAG: Final = 0x80
 """Marks a received add whose digest is wrong. It is never sent."""
 
@@ -97,18 +87,6 @@ class AddList:
         self.size_bytes += size_bytes
 
 
-def collect_statuses(count: int, on_statuses: OnStatuses) -> list[OnStatus]:
-    """Return a callback for each of so many adds. The last to run calls `on_statuses`."""
-    statuses: dict[int, Status] = {}
-
-    def collect(number: int, status: Status) -> None:
-        statuses[number] = status
-        if len(statuses) == count:
-            on_statuses([statuses[one] for one in range(count)])
-
-    return [partial(collect, number) for number in range(count)]
-
-
 def encode_add_records(request_id: int, lists: Iterable[AddList]) -> list[Buffer]:
     """Encode adds as the parts of one frame, without copying the bodies."""
     flags = bytearray()
@@ -132,7 +110,7 @@ class AddRecords:
 
     @classmethod
     def of(cls, requests: Sequence[AddRequest]) -> AddRecords:
-        """Encode the adds of another frame as records, and verify their digests."""
+        """Encode adds as records, and verify their digests."""
         adds = AddList(requests)
         flags = adds.flags
         parts = adds.parts
@@ -225,40 +203,3 @@ def decode_add_records_reply(frame: memoryview) -> list[Status]:
     if codes.count(Status.OK) == len(codes):
         return [Status.OK] * len(codes)
     return [*map(status_of, codes)]
-
-
-def encode_add_batch(first_request_id: int, requests: Sequence[AddRequest]) -> list[Buffer]:
-    """Encode adds as the parts of one frame, without copying the bodies."""
-    pack = _BATCHED_ADD.pack
-    headers = [
-        pack(
-            one.ledger_id,
-            one.entry_id,
-            one.last_add_confirmed,
-            add_flags(one),
-            one.digest,
-            len(one.body),
-        )
-        for one in requests
-    ]
-    head = _COUNTED.pack(Kind.ADD_BATCH, first_request_id, len(requests))
-    return [head + b"".join(headers), *[one.body for one in requests]]
-
-
-def decode_add_batch(frame: memoryview) -> list[AddRequest]:
-    """Decode a batch of adds, each as `decode_add` does."""
-    count = _COUNTED.unpack_from(frame)[2] if len(frame) >= _COUNTED.size else 0
-    at = _COUNTED.size + count * _BATCHED_ADD.size
-    if not count or at > len(frame):
-        raise InvalidFrame(
-            f"invalid ADD_BATCH frame: {len(frame)} bytes cannot hold a batch of {count} adds"
-        )
-    requests = [
-        checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[at : (at := at + length)])
-        for ledger_id, entry_id, confirmed, flags, digest, length in _BATCHED_ADD.iter_unpack(
-            frame[_COUNTED.size : _COUNTED.size + count * _BATCHED_ADD.size]
-        )
-    ]
-    if at != len(frame):
-        raise InvalidFrame(f"invalid ADD_BATCH frame: expected {at} bytes, got {len(frame)}")
-    return requests

@@ -9,8 +9,7 @@ they fail with UNKNOWN immediately, so that the caller can try another bookie. A
 fails all pending requests with UNKNOWN. If a request times out and nothing was received in the
 meantime, the connection is considered dead and is closed.
 
-The adds of one turn of the event loop share a request, whatever their ledgers are (R23). An older
-bookie gets them in the frames that it knows, and a group entry by entry unless it supports groups.
+The adds of one turn of the event loop share a request, whatever their ledgers are (R23).
 
 A firewall may drop an idle connection and silently discard later packets. So requests sent after an
 idle period are kept until any frame arrives. If none arrives soon, they are sent again on a new
@@ -30,18 +29,11 @@ from typing import Final, NamedTuple
 from ledger.add_frames import (
     AddList,
     OnStatuses,
-    collect_statuses,
     decode_add_records_reply,
-    encode_add_batch,
     encode_add_records,
 )
 from ledger.handshake import (
-    ADD_BATCHES,
-    GROUP_ADDS,
     NONCE_BYTES,
-    RECORD_ADDS,
-    STATE_ADDS,
-    STRIPE_READS,
     ClientHandshake,
     HandshakeState,
 )
@@ -53,16 +45,12 @@ from ledger.wire import (
     ReadLacReply,
     ReadReply,
     Status,
-    add_singly,
-    decode_add_reply,
     decode_read_lac_reply,
     decode_read_reply,
-    encode_add,
     peek,
-    without_state_flag,
 )
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Buffer, FrameLink, Network
@@ -91,12 +79,12 @@ class _Adds:
 
     __slots__ = ("callbacks", "count", "deadline_s", "lists", "size_bytes")
 
-    def __init__(self, deadline_s: float = 0.0) -> None:
+    def __init__(self) -> None:
         self.lists: list[AddList] = []
         self.callbacks: list[OnStatuses] = []
         self.count = 0
         self.size_bytes = 0
-        self.deadline_s = deadline_s
+        self.deadline_s = 0.0
 
     def append(self, adds: AddList, on_statuses: OnStatuses) -> None:
         self.lists.append(adds)
@@ -169,7 +157,6 @@ class BookieLink:
         it was idle.
         """
         self._handshake: ClientHandshake | None = None
-        self._features = 0
         self._unsent = _Adds()
         self._is_send_due = False
         self.unreachable = False
@@ -189,11 +176,6 @@ class BookieLink:
     def has_pending(self) -> bool:
         """Whether any request is waiting for its reply."""
         return bool(self._adds or self._reads or self._unsent.count)
-
-    @property
-    def takes_filters(self) -> bool:
-        """Whether the bookie is known to support reads with a `StripeFilter`."""
-        return bool(self._features & STRIPE_READS) and self.state is LinkState.READY
 
     def submit_add(self, request: AddRequest, on_reply: OnStatus) -> None:
         """Send an add in the next turn. If it cannot be sent, it gets UNKNOWN or OVERLOADED."""
@@ -223,45 +205,10 @@ class BookieLink:
             return
         now_s = self._clock.monotonic_s()
         adds.deadline_s = now_s + self._limits.add_timeout_s
-        if self.state is LinkState.READY and not self._features & RECORD_ADDS:
-            self._send_to_older_bookie(adds, now_s)
-            return
-        request_id = self._track(adds)
+        request_id = self._request_id = self._request_id + 1
+        self._adds[request_id] = adds
         frame = encode_add_records(request_id, adds.lists)
         self._send(request_id, frame, adds.size_bytes, now_s, is_last=True)
-
-    def _track(self, adds: _Adds) -> int:
-        self._request_id += 1
-        self._adds[self._request_id] = adds
-        return self._request_id
-
-    def _send_to_older_bookie(self, adds: _Adds, now_s: float) -> None:
-        """Give each add a request id of its own, and send the frames that the bookie knows."""
-        requests: list[AddRequest] = []
-
-        def track(request: AddRequest, on_reply: OnStatus) -> None:
-            requests.append(request)
-            single = _Adds(adds.deadline_s)
-            single.append(AddList([request]), lambda statuses: on_reply(statuses[0]))
-            self._track(single)
-
-        first_id = self._request_id + 1
-        for listed, on_statuses in zip(adds.lists, adds.callbacks, strict=True):
-            callbacks = collect_statuses(len(listed.requests), on_statuses)
-            for request, on_reply in zip(listed.requests, callbacks, strict=True):
-                if request.count > 1 and not self._features & GROUP_ADDS:
-                    add_singly(request, track, on_reply)
-                else:
-                    track(request, on_reply)
-        if self._features & ADD_BATCHES:
-            frame = encode_add_batch(first_id, requests)
-            self._send(first_id, frame, adds.size_bytes, now_s, is_last=True)
-            return
-        for request_id, request in enumerate(requests, first_id):
-            single: tuple[Buffer, ...] = encode_add(request_id, request)
-            if not self._features & STATE_ADDS:
-                single = without_state_flag(single)
-            self._send(request_id, single, len(request.body), now_s)
 
     def submit_read(
         self, request_id: int, frame: bytes, on_reply: Callable[[ReadReply], None]
@@ -342,7 +289,8 @@ class BookieLink:
         try:
             await self._open(connection)
         except (MagnetarError, OSError, TimeoutError) as error:
-            _log.info("cannot connect to bookie %s: %s", self._bookie, error)
+            level = logging.WARNING if isinstance(error, NotSupported) else logging.INFO
+            _log.log(level, "cannot connect to bookie %s: %s", self._bookie, error)
             self.unreachable = self.state is not LinkState.READY
             if connection == self._connection:
                 self._lost()
@@ -375,20 +323,16 @@ class BookieLink:
         async with timeout_after(timeout_s):
             await opened
         if connection == self._connection:  # it may have been lost in the same turn of the loop
-            self._ready(handshake)
+            self._ready()
 
-    def _ready(self, handshake: ClientHandshake) -> None:
+    def _ready(self) -> None:
         assert self._link is not None
         self.state, self.unreachable = LinkState.READY, False
         self._backoff_s = 0.0
-        self._features = handshake.features
         early = self._early
         self._mark_alive()
         for request_id, frame in early.items():
-            if self._features & RECORD_ADDS or frame[0][0] != Kind.ADD_RECORDS:
-                self._send(request_id, frame, sum(map(len, frame)), self._last_received_s)
-            elif (adds := self._adds.pop(request_id, None)) is not None:
-                self._send_to_older_bookie(adds, self._last_received_s)
+            self._send(request_id, frame, sum(map(len, frame)), self._last_received_s)
 
     def _mark_alive(self) -> None:
         """Record that a frame arrived, and discard the requests that were kept for resending."""
@@ -428,15 +372,6 @@ class BookieLink:
         kind, request_id = peek(frame)
         if kind == Kind.ADD_RECORDS_REPLY:
             self._complete_adds(request_id, decode_add_records_reply(frame))
-            return
-        if kind == Kind.ADD_REPLY:
-            reply = decode_add_reply(frame)
-            if reply.count > self._request_id:
-                raise InvalidFrame(
-                    f"invalid add reply: it covers {reply.count} adds, more than were sent"
-                )
-            for add_id in range(request_id, request_id + reply.count):
-                self._complete_adds(add_id, (reply.status,))
             return
         read = self._reads.pop(request_id, None)
         if kind == Kind.READ_REPLY:

@@ -81,8 +81,6 @@ class FramedBookieClient:
         self, bookie: BookieId, request: ReadRequest, on_reply: Callable[[ReadReply], None]
     ) -> None:
         link = self._links.get(bookie) or self._open(bookie)
-        if request.stripes is not None and not link.takes_filters:
-            request = request.without_filter()
         request_id = link.next_request_id()
         frame = encode_read(request_id, request)
         link.submit_read(request_id, frame, lambda reply: on_reply(_verified(request, reply)))

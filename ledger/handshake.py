@@ -22,8 +22,15 @@ from enum import Enum
 from typing import Final
 
 from ledger.wire import PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN, Kind, Status, peek
-from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, Unauthorized
+from magnetar.errors import (
+    ConnectionFailed,
+    InvalidFrame,
+    MagnetarError,
+    NotSupported,
+    Unauthorized,
+)
 from magnetar.ids import BookieId
+from metadata.levels import MINIMUM_RELEASE, UPGRADE_REMEDY
 
 NONCE_BYTES: Final = 32
 _MAC_BYTES: Final = 32
@@ -34,23 +41,12 @@ _CHALLENGE = struct.Struct(f">BQHQ{NONCE_BYTES}s")
 _PROOF = struct.Struct(f">BQ{_MAC_BYTES}s")
 _ERROR = struct.Struct(">BQB")
 
-STATE_ADDS: Final = 1
-"""The handshake feature bit for adds that are flagged as topic state.
-
-Topic state includes consumers' acknowledgements. A bookie reserves disk space for these adds.
-"""
-ADD_BATCHES: Final = 2
-"""The handshake feature bit for ADD_BATCH frames. It implies `STATE_ADDS`."""
-GROUP_ADDS: Final = 4
-"""The handshake feature bit for adds of a group of entries. It implies `ADD_BATCHES`."""
-STRIPE_READS: Final = 8
-"""The handshake feature bit for reads with a `StripeFilter`."""
 RECORD_ADDS: Final = 16
-"""The handshake feature bit for ADD_RECORDS frames. It implies `GROUP_ADDS`."""
-FEATURES: Final = STATE_ADDS | ADD_BATCHES | GROUP_ADDS | STRIPE_READS | RECORD_ADDS
-"""The optional protocol features that this version supports, as a bit mask.
+"""The feature bit for ADD_RECORDS frames. A side that lacks it is too old, and is refused."""
+FEATURES: Final = 15 | RECORD_ADDS
+"""The protocol features that this version supports, as a bit mask.
 
-A connection uses only the features that both sides support.
+Every release with `RECORD_ADDS` has the four lower bits too, but release 0.6 still reads them.
 """
 
 
@@ -102,7 +98,6 @@ class ClientHandshake:
         self._transcript = b""
         self.state = HandshakeState.AWAIT_CHALLENGE
         self.version = 0
-        self.features = 0
 
     def hello(self) -> bytes:
         """Return the first frame to send."""
@@ -136,7 +131,7 @@ class ClientHandshake:
                 f"invalid CHALLENGE frame: expected at least {_CHALLENGE.size} bytes, got"
                 f" {len(frame)}"
             )
-        _, _, self.version, self.features, _ = _CHALLENGE.unpack_from(frame)
+        _, _, self.version, features, _ = _CHALLENGE.unpack_from(frame)
         bookie_id = bytes(frame[_CHALLENGE.size :])
         if not PROTOCOL_VERSION_MIN <= self.version <= PROTOCOL_VERSION_MAX:
             raise InvalidFrame(
@@ -147,6 +142,7 @@ class ClientHandshake:
             raise Unauthorized(
                 f"expected bookie {self._bookie_id} at this address, but found {bookie_id!r}"
             )
+        _require_record_adds(features, f"bookie {self._bookie_id}")
         self._transcript = self._hello + bytes(frame)
         return _PROOF.pack(Kind.PROOF, 0, _mac(self._key, b"client", self._transcript))
 
@@ -171,7 +167,6 @@ class ServerHandshake:
         self._transcript = b""
         self.state = HandshakeState.AWAIT_HELLO
         self.version = 0
-        self.features = 0
 
     def receive(self, frame: memoryview) -> HandshakeStep:
         """Process the client's next frame. After a failure the reply is an ERROR frame."""
@@ -203,9 +198,9 @@ class ServerHandshake:
                 f"no common protocol version: the client offered {lowest}-{highest}, and the"
                 f" bookie supports {PROTOCOL_VERSION_MIN}-{PROTOCOL_VERSION_MAX}"
             )
-        self.features = features & FEATURES
+        _require_record_adds(features, "the connecting server or tool")
         challenge = (
-            _CHALLENGE.pack(Kind.CHALLENGE, 0, self.version, self.features, self._nonce)
+            _CHALLENGE.pack(Kind.CHALLENGE, 0, self.version, features & FEATURES, self._nonce)
             + self._bookie_id.encode()
         )
         self._transcript = bytes(frame) + challenge
@@ -226,6 +221,11 @@ class ServerHandshake:
 def encode_error(status: Status, text: str) -> bytes:
     """Encode an ERROR frame, which says why the connection is about to be closed."""
     return _ERROR.pack(Kind.ERROR, 0, status) + text.encode()[:_MAX_TEXT_BYTES]
+
+
+def _require_record_adds(features: int, side: str) -> None:
+    if not features & RECORD_ADDS:
+        raise NotSupported(f"{side} is older than release {MINIMUM_RELEASE}; {UPGRADE_REMEDY}")
 
 
 def _refusal(frame: memoryview) -> MagnetarError:

@@ -1,35 +1,31 @@
 """The frames between a broker and a bookie.
 
     frame body   u8 kind | u64 request id | payload            all integers big-endian
-    ADD          u64 ledger | i64 entry | i64 LAC | u8 flags | u32 digest | body
-                 flags: 1 recovery, 2 state, 4 the body is a group (`ledger.entry_group`); the
-                 last two only on links that agreed on them, see the handshake
-    ADD_REPLY    u8 status | u32 count      covers `count` adds from the request id on
     READ         u64 ledger | i64 first entry | u32 max entries | u32 max bytes | u8 flags
-                 flags: 1 fence, 2 a `StripeFilter` follows, only on links that agreed on it:
+                 flags: 1 fence, 2 a `StripeFilter` follows:
                  u32 stripe entries | u8 ensemble size | u64 mask
     READ_REPLY   u8 status | u32 count | count x
                  (i64 entry | i64 LAC | u32 digest | u32 length | body)
     READ_LAC     u64 ledger | u8 flags
     READ_LAC_REPLY  u8 status | i64 LAC | i64 last entry
 
-The handshake frames are in `ledger.handshake`, and those with many adds in `ledger.add_frames`. The
-codec does no I/O. The body of a decoded add is a view of the frame, so copy it if it outlives the
-call. The bodies of read replies are copied. Every decoder raises InvalidFrame on malformed bytes.
+The handshake frames are in `ledger.handshake`, and those of adds in `ledger.add_frames`. The codec
+does no I/O. The bodies of read replies are copied. Every decoder raises InvalidFrame on malformed
+bytes.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import IntEnum
 from itertools import pairwise
 from typing import Final
 
 from crc32c import crc32c
 
-from ledger.entry_group import encode_group, entry_offsets, group_count, table_bytes
+from ledger.entry_group import encode_group, entry_offsets, table_bytes
 from magnetar.errors import InvalidFrame
 from magnetar.ids import NO_ENTRY_ID, EntryId, LedgerId
 from magnetar.runtime.network import Buffer
@@ -42,20 +38,17 @@ PROTOCOL_VERSION_MAX: Final = 1
 
 
 class Kind(IntEnum):
-    """The type of a frame."""
+    """The type of a frame. Earlier releases used 16, 17 and 22, so do not use those again."""
 
     HELLO = 1
     CHALLENGE = 2
     PROOF = 3
     WELCOME = 4
     ERROR = 5
-    ADD = 16
-    ADD_REPLY = 17
     READ = 18
     READ_REPLY = 19
     READ_LAC = 20
     READ_LAC_REPLY = 21
-    ADD_BATCH = 22
     ADD_RECORDS = 23
     ADD_RECORDS_REPLY = 24
 
@@ -74,18 +67,13 @@ class Status(IntEnum):
     BAD_REQUEST = 8
     OVERLOADED = 9
     DAMAGED = 10
-    """The bookie has the entry but cannot read it.
-
-    Clients of release 0.1.0 do not know this status and treat it as UNKNOWN.
-    """
+    """The bookie has the entry but cannot read it."""
 
 
 NEGATIVES: Final = frozenset((Status.NO_ENTRY, Status.NO_LEDGER))
 """The statuses that prove an entry is absent. After any other error, the entry may still exist."""
 
 _HEADER = struct.Struct(">BQ")
-_ADD = struct.Struct(">BQQqqBI")
-_ADD_REPLY = struct.Struct(">BQBI")
 _READ = struct.Struct(">BQQqIIB")
 _STRIPE_FILTER = struct.Struct(">IBQ")
 _READ_REPLY = struct.Struct(">BQBI")
@@ -94,11 +82,6 @@ _READ_LAC = struct.Struct(">BQQB")
 _READ_LAC_REPLY = struct.Struct(">BQBqq")
 DIGESTED_FIELDS: Final = struct.Struct(">QqqI")
 
-RECOVERY_FLAG: Final = 1
-STATE_FLAG: Final = 2
-_GROUP_FLAG = 4
-_ADD_FLAGS: Final = RECOVERY_FLAG | STATE_FLAG | _GROUP_FLAG
-_FLAGS_AT: Final = _ADD.size - 5
 _FENCE_FLAG = 1
 _STRIPES_FLAG = 2
 _STATUSES: Final = {int(status): status for status in Status}
@@ -202,23 +185,6 @@ class AddRequest:
 OnStatus = Callable[[Status], None]
 
 
-def add_singly(
-    group: AddRequest, add: Callable[[AddRequest, OnStatus], None], on_done: OnStatus
-) -> None:
-    """Add each entry of a group by itself. Report the first failure, or OK once all are stored."""
-    left = group.count
-
-    def added(status: Status) -> None:
-        nonlocal left
-        if left:
-            left = left - 1 if status is Status.OK else 0
-            if not left:
-                on_done(status)
-
-    for one in group.singles():
-        add(one, added)
-
-
 @dataclass(frozen=True, slots=True)
 class StripeFilter:
     """Selects the entries of some write sets. `mask` has a bit for each write set (R3)."""
@@ -258,15 +224,6 @@ class ReadRequest:
         span = range(self.first_entry_id, self.first_entry_id + self.max_entries)
         return iter(span) if self.stripes is None else filter(self.stripes.includes, span)
 
-    def without_filter(self) -> ReadRequest:
-        """Return a request for the entries before the first one that the filter skips."""
-        count = 0
-        for entry_id in self.entry_ids():
-            if entry_id != self.first_entry_id + count:
-                break
-            count += 1
-        return replace(self, max_entries=count, stripes=None)
-
 
 @dataclass(frozen=True, slots=True)
 class ReadLacRequest:
@@ -277,14 +234,6 @@ class ReadLacRequest:
 
     ledger_id: LedgerId
     fence: bool = False
-
-
-@dataclass(frozen=True, slots=True)
-class AddReply:
-    """One reply for several adds that have consecutive request ids and the same status."""
-
-    status: Status
-    count: int = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,81 +272,7 @@ class ReadLacReply:
     last_entry_id: EntryId = NO_ENTRY_ID
 
 
-Message = AddRequest | AddReply | ReadRequest | ReadReply | ReadLacRequest | ReadLacReply
-
-
-def encode_add(request_id: int, request: AddRequest) -> tuple[bytes, Buffer]:
-    """Encode an add as a header and a body, so that the body is not copied for each bookie."""
-    return (
-        _ADD.pack(
-            Kind.ADD,
-            request_id,
-            request.ledger_id,
-            request.entry_id,
-            request.last_add_confirmed,
-            add_flags(request),
-            request.digest,
-        ),
-        request.body,
-    )
-
-
-def add_flags(add: AddRequest) -> int:
-    return add.recovery * RECOVERY_FLAG | add.state * STATE_FLAG | (add.count > 1) * _GROUP_FLAG
-
-
-def without_state_flag(parts: tuple[Buffer, ...]) -> tuple[Buffer, ...]:
-    """Return the encoded request with its "topic state" flag cleared.
-
-    Bookies of release 0.1.0 reject adds that have this flag.
-    """
-    header, *body = parts
-    if header[0] != Kind.ADD or not header[_FLAGS_AT] & STATE_FLAG:
-        return parts
-    plain = bytearray(header)
-    plain[_FLAGS_AT] &= ~STATE_FLAG
-    return bytes(plain), *body
-
-
-def decode_add(frame: memoryview) -> AddRequest:
-    """Decode an add without verifying its digest. The body is a view of the frame."""
-    if len(frame) < _ADD.size:
-        raise InvalidFrame(
-            f"invalid ADD frame: expected at least {_ADD.size} bytes, got {len(frame)}"
-        )
-    _, _, ledger_id, entry_id, confirmed, flags, digest = _ADD.unpack_from(frame)
-    return checked_add(ledger_id, entry_id, confirmed, flags, digest, frame[_ADD.size :])
-
-
-def checked_add(
-    ledger_id: LedgerId,
-    entry_id: EntryId,
-    confirmed: EntryId,
-    flags: int,
-    digest: int,
-    body: memoryview,
-) -> AddRequest:
-    """Return the add with these received fields, without verifying its digest."""
-    if entry_id < 0 or not -1 <= confirmed < entry_id or flags & ~_ADD_FLAGS:
-        raise InvalidFrame(
-            f"invalid ADD frame: a field is out of range (entry id {entry_id}, last add confirmed"
-            f" {confirmed}, flags {flags})"
-        )
-    recovery, state = flags & RECOVERY_FLAG != 0, flags & STATE_FLAG != 0
-    count = group_count(body) if flags & _GROUP_FLAG else 1
-    return AddRequest(ledger_id, entry_id, confirmed, recovery, body, digest, state, count)
-
-
-def encode_add_reply(first_request_id: int, status: Status, count: int = 1) -> bytes:
-    """Encode one reply for `count` adds with consecutive request ids."""
-    return _ADD_REPLY.pack(Kind.ADD_REPLY, first_request_id, status, count)
-
-
-def decode_add_reply(frame: memoryview) -> AddReply:
-    _, _, status, count = _unpack(_ADD_REPLY, frame)
-    if count < 1:
-        raise InvalidFrame("invalid ADD_REPLY frame: the count must be at least 1")
-    return AddReply(status_of(status), count)
+Message = ReadRequest | ReadReply | ReadLacRequest | ReadLacReply
 
 
 def encode_read(request_id: int, request: ReadRequest) -> bytes:
@@ -525,8 +400,6 @@ def peek(frame: memoryview) -> tuple[int, int]:
 
 
 _DECODERS: Final[dict[int, Callable[[memoryview], Message]]] = {
-    Kind.ADD: decode_add,
-    Kind.ADD_REPLY: decode_add_reply,
     Kind.READ: decode_read,
     Kind.READ_REPLY: decode_read_reply,
     Kind.READ_LAC: decode_read_lac,
@@ -535,7 +408,7 @@ _DECODERS: Final[dict[int, Callable[[memoryview], Message]]] = {
 
 
 def decode_message(frame: memoryview) -> tuple[int, Message]:
-    """Decode a frame that holds one request or reply, and return its request id and message."""
+    """Decode a frame that holds a read or its reply, and return its request id and message."""
     kind, request_id = peek(frame)
     decoder = _DECODERS.get(kind)
     if decoder is None:

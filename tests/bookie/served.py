@@ -10,13 +10,13 @@ from dataclasses import dataclass, field
 
 from bookie.limits import BookieLimits
 from bookie.server import BookieServer, ServerLimits
-from ledger.add_frames import decode_add_records_reply
+from ledger.add_frames import AddList, decode_add_records_reply, encode_add_records
 from ledger.handshake import NONCE_BYTES, ClientHandshake, HandshakeState
-from ledger.wire import AddReply, Kind, Message, Status, decode_message, peek
+from ledger.wire import AddRequest, Kind, Message, Status, decode_message, peek
 from magnetar.errors import MagnetarError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import SystemClock
-from magnetar.runtime.network import Address, FrameLink
+from magnetar.runtime.network import Address, Buffer, FrameLink
 from metadata.cluster import ClusterKeys
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LIMITS, Harness, harness
@@ -24,6 +24,10 @@ from tests.bookie.harness import LIMITS, Harness, harness
 KEY = b"k" * 32
 KEYS = ClusterKeys(KEY)
 BOOKIE = BookieId("bookie-1")
+
+
+def encode_adds(request_id: int, *adds: AddRequest) -> list[Buffer]:
+    return encode_add_records(request_id, [AddList(adds)])
 
 
 @dataclass
@@ -49,9 +53,7 @@ class Client:
             self.replies[peek(frame)[1]] = decode_add_records_reply(frame)
         elif peek(frame)[0] != Kind.ERROR:
             request_id, message = decode_message(frame)
-            count = message.count if isinstance(message, AddReply) else 1
-            for number in range(request_id, request_id + count):
-                self.replies[number] = message
+            self.replies[request_id] = message
         self.changed.set()
 
     def on_closed(self) -> None:

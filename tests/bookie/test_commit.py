@@ -17,7 +17,7 @@ import aiohttp
 import pytest
 
 from bookie.node import BookieNode
-from ledger.wire import AddReply, ReadReply, ReadRequest, Status, encode_add, encode_read
+from ledger.wire import ReadReply, ReadRequest, Status, encode_read
 from magnetar.ids import EntryId
 from magnetar.runtime.clock import SystemClock
 from metadata.cluster import initialize_cluster
@@ -25,7 +25,7 @@ from metadata.ledgers import LedgerRepository
 from serverlib.runtime.file_disk import FileDisk
 from tests.bookie.harness import LEDGER, LIMITS, harness, request
 from tests.bookie.place import SETTINGS, Place
-from tests.bookie.served import BOOKIE, Client, connect
+from tests.bookie.served import BOOKIE, Client, connect, encode_adds
 from tests.support.waiting import eventually
 
 QUIET = replace(LIMITS, idle_mark_s=60, index_pause_s=10, space_check_interval_s=60)
@@ -38,7 +38,7 @@ class Bookie:
         self.place, self.node, self.client = place, node, client
 
     def send_add(self, entry: int) -> None:
-        self.client.sender.send(*encode_add(entry, request(entry)))
+        self.client.sender.send(*encode_adds(entry, request(entry)))
 
     async def reply(self, request_id: int) -> object:
         while request_id not in self.client.replies:
@@ -100,7 +100,7 @@ async def test_a_sync_that_stalls_without_warning_delays_only_the_adds(
     assert [one.body for one in read.entries] == [request(entry).body for entry in range(20)]
     assert (health, registered) == ([200, 200], [BOOKIE])
     assert not answered & {20, 21}
-    assert [one.status for one in late if isinstance(one, AddReply)] == [Status.OK] * 2
+    assert late == [[Status.OK]] * 2
 
 
 async def test_a_commit_takes_two_callbacks_and_no_task_or_timer(
@@ -124,7 +124,7 @@ async def test_a_commit_takes_two_callbacks_and_no_task_or_timer(
             finished.set()
             return
         calls["adds"] += 1
-        bookie.client.sender.send_now(b"".join(encode_add(entry, request(entry))))
+        bookie.client.sender.send_now(b"".join(encode_adds(entry, request(entry))))
 
     bookie.client.sender.on_frame = send_next
     async with asyncio.timeout(60):

@@ -11,7 +11,7 @@ import pytest
 
 from bookie.log_files import file_name
 from bookie.scan import scan_file
-from ledger.add_frames import AddList, decode_add_records, encode_add_batch, encode_add_records
+from ledger.add_frames import AddList, decode_add_records, encode_add_records
 from ledger.wire import AddRequest, Status
 from tests.bookie.harness import LIMITS, frame_of, harness, request
 from tests.bookie.served import connect, serving
@@ -199,23 +199,19 @@ async def test_the_reply_the_metrics_and_the_debug_log_have_each_add(caplog) -> 
         ]
 
 
-@pytest.mark.parametrize(
-    ("encode", "ledgers", "max_calls"),
-    [(encode_records, 100, 1.4), (encode_records, 1, 75), (encode_add_batch, 100, 8)],
-)
-async def test_calls_per_add(encode, ledgers, max_calls) -> None:
+@pytest.mark.parametrize(("ledgers", "max_calls"), [(100, 1.4), (1, 75)])
+async def test_calls_per_add(ledgers, max_calls) -> None:
     """The calls include those for the index and for the eviction from the cache."""
     limits = replace(LIMITS, cache_bytes=0, idle_mark_s=60, index_pause_s=60)
     async with serving(storage_limits=limits) as (it, server):
         client = await connect(server)
         frames = [
-            encode(entry * ledgers, [request(entry, ledger=one) for one in range(ledgers)])
+            encode_records(entry * ledgers, [request(entry, ledger=one) for one in range(ledgers)])
             for entry in range(SENDS)
         ]
-        replies_per_frame = ledgers if encode is encode_add_batch else 1
 
         async def send() -> None:
-            expected = len(client.replies) + replies_per_frame
+            expected = len(client.replies) + 1
             client.sender.send_now(*frames.pop(0))
             await client.until(str(expected))
             if len(frames) % 5 == 0:

@@ -10,17 +10,15 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from bookie.server import BookieServer, ServerLimits
-from ledger.add_frames import encode_add_batch
+from ledger.add_frames import encode_add_records_reply
 from ledger.handshake import NONCE_BYTES, ClientHandshake
 from ledger.wire import (
-    AddReply,
     Kind,
     ReadLacReply,
     ReadLacRequest,
     ReadReply,
     ReadRequest,
     Status,
-    encode_add,
     encode_read,
     encode_read_lac,
     peek,
@@ -31,7 +29,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Buffer
 from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import LEDGER, harness, request
-from tests.bookie.served import BOOKIE, KEY, KEYS, Client, connect, serving
+from tests.bookie.served import BOOKIE, KEY, KEYS, Client, connect, encode_adds, serving
 from tests.support.waiting import eventually
 
 
@@ -39,10 +37,9 @@ async def test_adds_and_reads_over_the_wire() -> None:
     async with serving() as (_, server):
         client = await connect(server)
         for number in range(100):
-            client.sender.send(*encode_add(number, request(number, lac=number - 1)))
+            client.sender.send(*encode_adds(number, request(number, lac=number - 1)))
         await client.until("100")
-        assert {r.status for r in client.replies.values() if isinstance(r, AddReply)} == {Status.OK}
-        assert len(client.frames) < 100, "a commit is answered by ranges of requests"
+        assert [*client.replies.values()] == [[Status.OK]] * 100
         client.sender.send(encode_read(200, ReadRequest(LEDGER, EntryId(10), 5, 1 << 20)))
         client.sender.send(encode_read_lac(201, ReadLacRequest(LEDGER, fence=True)))
         await client.until("102")
@@ -50,9 +47,9 @@ async def test_adds_and_reads_over_the_wire() -> None:
         assert isinstance(read, ReadReply)
         assert [e.body for e in read.entries] == [request(n).body for n in range(10, 15)]
         assert lac == ReadLacReply(Status.OK, EntryId(98), EntryId(99))
-        client.sender.send(*encode_add(300, request(100)))
+        client.sender.send(*encode_adds(300, request(100)))
         await client.until("103")
-        assert client.replies[300] == AddReply(Status.FENCED)
+        assert client.replies[300] == [Status.FENCED]
 
 
 async def test_a_wrong_key_is_refused_and_stores_nothing() -> None:
@@ -71,20 +68,20 @@ async def test_requests_before_the_handshake_are_refused() -> None:
         stranger.link = await TcpNetwork().connect(
             server.address, stranger.on_frame, stranger.on_closed, 5
         )
-        stranger.link.send(*encode_add(1, request(0)))
+        stranger.link.send(*encode_adds(1, request(0)))
         await stranger.until("closed")
         assert it.storage.counters.adds == 0
-        client.sender.send(*encode_add(1, request(0)))
+        client.sender.send(*encode_adds(1, request(0)))
         await client.until("1")
 
 
 async def test_a_bad_frame_ends_its_own_link_only() -> None:
     async with serving() as (_, server):
         good, bad = await connect(server), await connect(server)
-        bad.sender.send(bytes([Kind.ADD]) + bytes(10))
+        bad.sender.send(bytes([Kind.ADD_RECORDS]) + bytes(10))
         await bad.until("closed")
         assert peek(memoryview(bad.frames[-1]))[0] == Kind.ERROR
-        good.sender.send(*encode_add(1, request(0)))
+        good.sender.send(*encode_adds(1, request(0)))
         await good.until("1")
         assert server.link_count == 1
 
@@ -92,9 +89,7 @@ async def test_a_bad_frame_ends_its_own_link_only() -> None:
 async def test_replies_are_no_requests() -> None:
     async with serving() as (_, server):
         client = await connect(server)
-        from ledger.wire import encode_add_reply
-
-        client.sender.send(encode_add_reply(1, Status.OK))
+        client.sender.send(encode_add_records_reply(1, bytes([Status.OK])))
         await client.until("closed")
         assert server.bad_frames == 1
 
@@ -114,7 +109,7 @@ async def test_too_many_links_are_refused() -> None:
         first = await connect(server)
         second = await connect(server, shake=False)
         await second.until("closed")
-        first.sender.send(*encode_add(1, request(0)))
+        first.sender.send(*encode_adds(1, request(0)))
         await first.until("1")
 
 
@@ -187,7 +182,7 @@ async def test_a_link_that_goes_away_leaves_its_adds_stored() -> None:
     async with serving() as (it, server):
         it.disk.gate.clear()
         client = await connect(server)
-        client.sender.send(*encode_add(1, request(0)))
+        client.sender.send(*encode_adds(1, request(0)))
         await eventually(lambda: it.storage.pending_bytes != 0, timeout_s=5, pause_s=0)
         client.sender.close()
         await client.until("closed")
@@ -246,7 +241,7 @@ def test_no_bytes_harm_the_server(frames: list[bytes], proven: bool) -> None:
     asyncio.run(run())
 
 
-@pytest.mark.parametrize("kind", [Kind.ADD, Kind.ADD_RECORDS, Kind.READ, Kind.READ_LAC])
+@pytest.mark.parametrize("kind", [Kind.ADD_RECORDS, Kind.READ, Kind.READ_LAC])
 async def test_truncated_requests_are_bad_requests(kind: Kind) -> None:
     async with serving() as (it, server):
         link = DeadLink()
@@ -267,11 +262,18 @@ async def test_each_add_of_a_batch_gets_its_own_status() -> None:
         adds = [request(number, lac=number - 1) for number in range(3)]
         adds[1].digest ^= 1
 
-        client.sender.send(*encode_add_batch(7, adds))
+        client.sender.send(*encode_adds(7, *adds))
 
-        await client.until("3")
-        assert {number: reply.status for number, reply in client.replies.items()} == {
-            7: Status.OK,
-            8: Status.BAD_REQUEST,
-            9: Status.OK,
-        }
+        await client.until("1")
+        assert client.replies == {7: [Status.OK, Status.BAD_REQUEST, Status.OK]}
+
+
+async def test_a_client_without_record_adds_is_refused_with_the_remedy(monkeypatch) -> None:
+    async with serving() as (_, server):
+        monkeypatch.setattr("ledger.handshake.FEATURES", 15)
+
+        client = await connect(server, shake=False)
+
+        await client.until("closed")
+        assert "or tool is older than release 0.6; upgrade all servers" in str(client.error)
+        assert server.links_refused == 1

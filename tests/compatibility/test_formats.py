@@ -153,4 +153,5 @@ async def written():
 
 async def test_formats_are_written_as_their_fixtures_say(monkeypatch):
     monkeypatch.setattr("ledger.handshake.FEATURES", 1)  # the features are negotiated
+    monkeypatch.setattr("ledger.handshake.RECORD_ADDS", 1)
     assert await written() == json.loads((HERE / "golden/formats.v1.json").read_text())

@@ -10,9 +10,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
-from ledger.add_frames import AddList, OnStatuses, collect_statuses
+from ledger.add_frames import AddList, OnStatuses
 from ledger.wire import (
     AddRequest,
     LedgerEntry,
@@ -35,6 +36,18 @@ class MemoryLedger:
 
 
 @dataclass
+def collect_statuses(count: int, on_statuses: OnStatuses) -> list[Callable[[Status], None]]:
+    """Return a callback for each of so many adds. The last to run calls `on_statuses`."""
+    statuses: dict[int, Status] = {}
+
+    def collect(number: int, status: Status) -> None:
+        statuses[number] = status
+        if len(statuses) == count:
+            on_statuses([statuses[one] for one in range(count)])
+
+    return [partial(collect, number) for number in range(count)]
+
+
 class MemoryBookie:
     """The data and the injected faults of one bookie.
 

@@ -6,18 +6,14 @@ import asyncio
 import random
 from collections.abc import Callable
 
-from ledger import handshake
-from ledger.add_frames import decode_add_batch, decode_add_records, encode_add_records_reply
+from ledger.add_frames import decode_add_records, encode_add_records_reply
 from ledger.framed_client import BookieClientLimits, FramedBookieClient
 from ledger.handshake import NONCE_BYTES, HandshakeState, ServerHandshake
 from ledger.wire import (
-    AddRequest,
     Kind,
     ReadLacRequest,
     ReadRequest,
-    Status,
     decode_message,
-    encode_add_reply,
     encode_read_lac_reply,
     encode_read_reply,
     peek,
@@ -39,10 +35,9 @@ class ScriptedBookie:
     def __init__(self, key: bytes = KEY) -> None:
         self.key = key
         self.storage = MemoryBookie()
-        self.refuse = self.mute = self.coalesce = False
+        self.refuse = self.mute = False
         self.links: list[Link] = []
         self.kinds: list[int] = []
-        self.held: list[tuple[int, Status]] = []
 
     async def connect(
         self,
@@ -73,24 +68,13 @@ class ScriptedBookie:
             return
         self.kinds.append(kind)
         if kind == Kind.ADD_RECORDS:
-            assert link.handshake.features & handshake.RECORD_ADDS
             statuses = map(self.storage.add, decode_add_records(memoryview(frame))[1].requests())
             link.deliver(encode_add_records_reply(first_id, bytes(statuses)))
-        elif kind == Kind.ADD_BATCH:
-            assert link.handshake.features & handshake.ADD_BATCHES
-            for request_id, add in enumerate(decode_add_batch(memoryview(frame)), first_id):
-                self._respond(request_id, add, link)
         else:
             self._respond(*decode_message(memoryview(frame)), link)
 
     def _respond(self, request_id: int, message: object, link: Link) -> None:
-        if isinstance(message, AddRequest):
-            status = self.storage.add(message)
-            if self.coalesce:
-                self.held.append((request_id, status))
-            else:
-                link.deliver(encode_add_reply(request_id, status))
-        elif isinstance(message, ReadRequest):
+        if isinstance(message, ReadRequest):
             reply = self.storage.read(message)
             link.deliver(b"".join(bytes(p) for p in encode_read_reply(request_id, reply)))
         else:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import time
-from functools import partial
 
 import pytest
 
@@ -22,13 +21,11 @@ from ledger.wire import (
     ReadReply,
     ReadRequest,
     Status,
-    encode_add_reply,
 )
 from magnetar.ids import BookieId, EntryId, LedgerId
-from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
+from tests.ledger.scripted_bookie import K1, LEDGER, Link, ScriptedBookie, client
 from tests.support.waiting import eventually
 
-OF_0_5_0 = handshake.FEATURES & ~handshake.RECORD_ADDS
 FAST = BookieClientLimits(
     add_timeout_s=0.03,
     read_timeout_s=0.03,
@@ -56,22 +53,21 @@ async def test_adds_and_reads_pass_over_one_link() -> None:
     await calls.close()
 
 
-async def test_one_reply_of_an_older_bookie_covers_a_range_of_adds(monkeypatch) -> None:
-    monkeypatch.setattr(handshake, "FEATURES", OF_0_5_0)
+async def test_a_bookie_without_record_adds_gets_no_request(monkeypatch, caplog) -> None:
     bookie = ScriptedBookie()
-    bookie.coalesce = True
+    deliver = Link.deliver
+
+    def as_release_0_5(link: Link, frame: bytes) -> None:
+        # Byte 18 of a CHALLENGE has the lowest feature bits.
+        deliver(link, frame[:18] + bytes([frame[18] & ~handshake.RECORD_ADDS]) + frame[19:])
+
+    monkeypatch.setattr(Link, "deliver", as_release_0_5)
     calls = client(bookie)
-    answered: list[int] = []
 
-    def note(number: int, status: Status) -> None:
-        answered.append(number)
+    assert await calls.add(K1, add(0)) is Status.UNKNOWN
 
-    for number in range(4):
-        calls.add_nowait(K1, add(number), partial(note, number))
-    await eventually(lambda: len(bookie.held) == 4)
-    bookie.links[0].deliver(encode_add_reply(bookie.held[0][0], Status.OK, 4))
-    await eventually(lambda: len(answered) == 4)
-    assert answered == [0, 1, 2, 3]
+    assert "bookie k1 is older than release 0.6; upgrade all servers to 0.6 first" in caplog.text
+    assert bookie.kinds == []
     await calls.close()
 
 
@@ -252,46 +248,12 @@ async def test_a_link_lost_in_the_turn_of_its_welcome_is_a_lost_link() -> None:
     await calls.close()
 
 
-def _noted(added: list[AddRequest], request: AddRequest) -> Status:
-    added.append(request)
-    return Status.OK
-
-
-async def test_a_bookie_that_knows_no_state_adds_is_sent_plain_ones(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """One of release 0.1.0 ends a link on which it meets a flag it does not know."""
-    state = AddRequest.make(LEDGER, EntryId(0), EntryId(-1), b"state", state=True)
-    for features, marked in ((0, False), (handshake.STATE_ADDS, True)):
-        monkeypatch.setattr(handshake, "FEATURES", features)
-        bookie = ScriptedBookie()
-        added: list[AddRequest] = []
-        monkeypatch.setattr(bookie.storage, "add", partial(_noted, added))
-        calls = client(bookie)
-        assert await calls.add(K1, state) is Status.OK, "while the link is being opened"
-        assert await calls.add(K1, state) is Status.OK, "on the open link"
-        assert [add.state for add in added] == [marked, marked]
-        assert all(add.verify() for add in added)
-        await calls.close()
-
-
 def numbered_add(number: int, size: int = 1) -> AddRequest:
     return AddRequest.make(LEDGER, EntryId(number), EntryId(-1), bytes([number % 256]) * size)
 
 
-@pytest.mark.parametrize(
-    ("features", "size", "frames"),
-    [
-        (handshake.FEATURES, 1_000, [Kind.ADD_RECORDS]),
-        (handshake.FEATURES, 100_000, [Kind.ADD_RECORDS] * 34),
-        (OF_0_5_0, 1_000, [Kind.ADD_BATCH]),
-        (handshake.STATE_ADDS, 1, [Kind.ADD] * 100),
-    ],
-)
-async def test_the_adds_of_one_turn_share_frames_if_the_bookie_supports_that(
-    monkeypatch, features, size, frames
-):
-    monkeypatch.setattr(handshake, "FEATURES", features)
+@pytest.mark.parametrize(("size", "frames"), [(1_000, 1), (100_000, 34)])
+async def test_the_adds_of_one_turn_share_frames(size, frames):
     bookie = ScriptedBookie()
     calls, adds = client(bookie), [numbered_add(number, size) for number in range(100)]
     await calls.read_lac(K1, ReadLacRequest(LEDGER))
@@ -299,7 +261,7 @@ async def test_the_adds_of_one_turn_share_frames_if_the_bookie_supports_that(
 
     assert await asyncio.gather(*(calls.add(K1, one) for one in adds)) == [Status.OK] * 100
 
-    assert bookie.kinds == frames
+    assert bookie.kinds == [Kind.ADD_RECORDS] * frames
     stored = await calls.read(K1, ReadRequest(LEDGER, EntryId(0), 100, 1 << 30))
     assert [entry.body for entry in stored.entries] == [one.body for one in adds]
     await calls.close()

@@ -8,15 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from ledger import handshake
 from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES, encode_group, group_count
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
-from ledger.wire import AddRequest, Status
 from magnetar.errors import InvalidFrame, LedgerFenced
 from metadata.levels import ENTRY_GROUPS
 from tests.ledger.cluster import Results, append, cluster, read_all
-from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
 from tests.support.waiting import eventually
 
 BODIES = [b"%d" % number for number in range(10)]
@@ -161,26 +158,6 @@ async def test_a_callback_that_fences_the_log_fails_the_later_entries_in_order(m
     await eventually(lambda: len(got) >= 6)
 
     assert got == [(number, number > 1) for number in range(6)]
-
-
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_an_older_bookie_gets_single_entries(monkeypatch, is_older) -> None:
-    if is_older:
-        monkeypatch.setattr(handshake, "FEATURES", handshake.STATE_ADDS | handshake.ADD_BATCHES)
-    bookie = ScriptedBookie()
-    calls, seen, store = client(bookie), [], bookie.storage.add
-    bookie.storage.add = lambda add: seen.append(add.count) or store(add)
-
-    for first in (0, 3):  # before and after the handshake
-        assert (
-            await calls.add(K1, AddRequest.of_entries(LEDGER, first, -1, BODIES[:3])) is Status.OK
-        )
-    bookie.storage.script.extend([Status.OK, Status.READ_ONLY][not is_older :])
-    refused = await calls.add(K1, AddRequest.of_entries(LEDGER, 6, -1, BODIES[:3]))
-    await calls.close()
-
-    assert seen == ([1] * 9 if is_older else [3, 3, 3])
-    assert refused is Status.READ_ONLY
 
 
 @pytest.mark.parametrize(

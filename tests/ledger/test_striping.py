@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from ledger import handshake
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
 from ledger.stripe_sizer import MAX_SAMPLE_ENTRIES, StripeSizer
@@ -194,12 +193,8 @@ async def read_ids(bookie: ScriptedBookie, request: ReadRequest) -> list[int]:
 FILTERED = ReadRequest(LEDGER, 0, 7, 100, stripes=StripeFilter(1, 3, 0b011))
 
 
-async def test_an_older_bookie_is_asked_only_for_its_first_run(monkeypatch) -> None:
+async def test_a_bookie_is_asked_only_for_the_entries_of_the_filter() -> None:
     assert await read_ids(ScriptedBookie(), FILTERED) == [0, 1, 3, 4, 6]
-
-    monkeypatch.setattr(handshake, "FEATURES", handshake.FEATURES & ~handshake.STRIPE_READS)
-
-    assert await read_ids(ScriptedBookie(), FILTERED) == [0, 1]
 
 
 async def test_a_reply_ends_at_a_gap_that_was_not_requested() -> None:

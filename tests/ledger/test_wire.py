@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from ledger import add_frames, wire
 from ledger.record_header import CHECKED_FIELDS, RECORD_HEADER_BYTES
 from ledger.wire import (
-    AddReply,
     AddRequest,
     LedgerEntry,
     ReadLacReply,
@@ -27,7 +26,6 @@ from magnetar.errors import InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 
 GOLDEN = Path(__file__).parent / "golden" / "bookie_frames.txt"
-STATE_GOLDEN = GOLDEN.with_name("bookie_state_add.txt")
 LEDGERS = st.integers(0, 2**63 - 1).map(LedgerId)
 ENTRIES = st.integers(0, 2**62).map(EntryId)
 STATUSES = st.sampled_from(list(Status))
@@ -45,9 +43,6 @@ def stored(entry_id: int, body: bytes) -> LedgerEntry:
 def frames() -> dict[str, bytes]:
     reply = ReadReply(Status.OK, (stored(5, b"five"), stored(6, b"")))
     return {
-        "add": b"".join(wire.encode_add(9, add())),
-        "recovery add": b"".join(wire.encode_add(10, add(b"", recovery=True))),
-        "add reply": wire.encode_add_reply(9, Status.OK, 3),
         "read": wire.encode_read(11, ReadRequest(LedgerId(7), EntryId(5), 100, 65536, True)),
         "read reply": b"".join(bytes(part) for part in wire.encode_read_reply(11, reply)),
         "empty read reply": b"".join(
@@ -62,16 +57,8 @@ def frames() -> dict[str, bytes]:
 
 def test_golden_frames_never_change() -> None:
     kept = dict(line.split(" = ") for line in GOLDEN.read_text().splitlines() if line)
-    assert {name: frame.hex() for name, frame in frames().items()} == kept
-
-
-def test_the_golden_frame_of_a_state_add_never_changes() -> None:
-    state = AddRequest.make(LedgerId(7), EntryId(5), EntryId(3), b"body", state=True)
-    header, body = wire.encode_add(9, state)
-    assert bytes(header + body).hex() == STATE_GOLDEN.read_text().strip()
-    assert wire.decode_add(memoryview(header + bytes(body))).state
-    plain = b"".join(map(bytes, wire.without_state_flag((header, body))))
-    assert plain == frames()["add"]
+    reads = {name: frame for name, frame in kept.items() if "add" not in name}
+    assert {name: frame.hex() for name, frame in frames().items()} == reads
 
 
 def test_each_golden_frame_decodes() -> None:
@@ -85,8 +72,8 @@ def test_an_add_comes_back(
     ledger_id: LedgerId, entry_id: EntryId, body: bytes, recovery: bool
 ) -> None:
     request = AddRequest.make(ledger_id, entry_id, EntryId(entry_id - 1), body, recovery)
-    header, encoded_body = wire.encode_add(4, request)
-    decoded = wire.decode_add(memoryview(header + encoded_body))
+    frame = b"".join(add_frames.encode_add_records(4, [add_frames.AddList([request])]))
+    (decoded,) = add_frames.decode_add_records(memoryview(frame))[1].requests()
     assert (decoded.ledger_id, decoded.entry_id, decoded.recovery, bytes(decoded.body)) == (
         ledger_id,
         entry_id,
@@ -112,13 +99,6 @@ def test_a_read_reply_comes_back(status: Status, first: EntryId, bodies: list[by
     assert wire.decode_read_reply(memoryview(frame)) == reply
 
 
-@given(STATUSES, st.integers(1, 2**32 - 1))
-def test_an_add_reply_covers_a_range(status: Status, count: int) -> None:
-    frame = wire.encode_add_reply(100, status, count)
-    assert wire.peek(memoryview(frame)) == (wire.Kind.ADD_REPLY, 100)
-    assert wire.decode_add_reply(memoryview(frame)) == AddReply(status, count)
-
-
 @given(st.binary(max_size=80))
 def test_random_bytes_decode_or_are_refused(frame: bytes) -> None:
     with contextlib.suppress(InvalidFrame):
@@ -131,12 +111,8 @@ def test_truncated_frames_never_raise_anything_but_invalid_frame(
 ) -> None:
     frame = frames()[name]
     cut = frame[: data.draw(st.integers(0, len(frame) - 1))]
-    try:
+    with pytest.raises(InvalidFrame):
         wire.decode_message(memoryview(cut))
-    except InvalidFrame:
-        return
-    assert name in ("add", "recovery add"), "only an add's body may be of any length"
-    assert not wire.decode_add(memoryview(cut)).verify()
 
 
 def test_a_misplaced_or_changed_body_fails_its_digest() -> None:
@@ -148,9 +124,8 @@ def test_a_misplaced_or_changed_body_fails_its_digest() -> None:
 
 
 def test_an_unknown_status_is_unknown() -> None:
-    frame = bytearray(wire.encode_add_reply(1, Status.OK))
-    frame[9] = 200
-    assert wire.decode_add_reply(memoryview(frame)).status is Status.UNKNOWN
+    frame = add_frames.encode_add_records_reply(1, bytes([200]))
+    assert add_frames.decode_add_records_reply(memoryview(frame)) == [Status.UNKNOWN]
 
 
 def test_a_filtered_read_has_its_golden_bytes() -> None:
@@ -179,30 +154,10 @@ def test_a_read_reply_out_of_order_is_refused() -> None:
         wire.decode_read_reply(memoryview(frame))
 
 
-def batch_frame() -> tuple[list[AddRequest], bytes]:
-    state = AddRequest.make(LedgerId(8), EntryId(0), EntryId(-1), b"state", state=True)
-    adds = [add(), add(b"", recovery=True), state]
-    return adds, b"".join(add_frames.encode_add_batch(9, adds))
-
-
-def test_the_golden_frame_of_a_batch_of_adds_never_changes() -> None:
-    adds, frame = batch_frame()
-
-    assert frame.hex() == GOLDEN.with_name("bookie_add_batch.txt").read_text().strip()
-    assert add_frames.decode_add_batch(memoryview(frame)) == adds
-
-
-def test_a_batch_of_adds_with_missing_or_extra_bytes_is_rejected() -> None:
-    _, frame = batch_frame()
-    empty = b"".join(add_frames.encode_add_batch(9, []))
-
-    for wrong in (*(frame[:end] for end in range(len(frame))), frame + b"x", empty):
-        with pytest.raises(InvalidFrame):
-            add_frames.decode_add_batch(memoryview(wrong))
-
-
 def records_frame() -> tuple[list[AddRequest], bytes]:
-    adds = [*batch_frame()[0], AddRequest.of_entries(9, 3, 2, [b"ab", b"", b"c"])]
+    state = AddRequest.make(LedgerId(8), EntryId(0), EntryId(-1), b"state", state=True)
+    group = AddRequest.of_entries(9, 3, 2, [b"ab", b"", b"c"])
+    adds = [add(), add(b"", recovery=True), state, group]
     return adds, b"".join(add_frames.encode_add_records(9, [add_frames.AddList(adds)]))
 
 

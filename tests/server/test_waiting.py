@@ -1,4 +1,4 @@
-"""Brokers and bookies that start before their metadata store, or beside servers that are too old."""
+"""Brokers and bookies that start before their metadata store, or beside old servers."""
 
 import asyncio
 from contextlib import asynccontextmanager
