@@ -278,7 +278,6 @@ class BrokerNode:
             self.broker.peers,
             self._peer_links.bulk_transport,
             self._clock,
-            self.broker.parts.site.level,
             self.broker.parts.events,
         )
         dialer.join = sharing.join

@@ -57,7 +57,6 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import LONG_STRIPES
 from metadata.store import QuotaExceeded
 
 CLOSE_TIMEOUT_S: Final = 5.0
@@ -329,11 +328,9 @@ class LedgerChain:
         return is_full
 
     def _needs_other_stripes(self, writer: LedgerWriterHandle, group: list[bytes]) -> bool:
-        return (
-            self.stripes.record(entries=len(group), size_bytes=sum(map(len, group)))
-            and self._ledgers.level >= LONG_STRIPES
-            and self.stripes.claim_rollover(writer.metadata.stripe_entries)
-        )
+        return self.stripes.record(
+            entries=len(group), size_bytes=sum(map(len, group))
+        ) and self.stripes.claim_rollover(writer.metadata.stripe_entries)
 
     def _added(self, result: EntryId | LedgerError) -> None:
         """Handle the writer's result for the oldest add in flight."""

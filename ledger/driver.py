@@ -54,7 +54,6 @@ from metadata.ledgers import (
     LedgerRepository,
     LedgerState,
 )
-from metadata.levels import ENTRY_GROUPS, LEVEL, LONG_STRIPES, SteadyLevel
 from metadata.restorations import Restorations
 from metadata.store import SessionState
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -183,19 +182,6 @@ class LedgerStore:
         self._deferred = DeferredLedgers(ledgers.store)
         self.writers = OpenWriters()
         self.outbox = Outbox(client, self.writers, clock)
-        self.broker_level: Callable[[], int] = lambda: LEVEL
-        """Returns the newest format version that all brokers can read."""
-        self._steady_level = SteadyLevel(clock)
-        self._follow_bookies()
-        bookies.on_change(self._follow_bookies)
-
-    def _follow_bookies(self) -> None:
-        self._steady_level.update(self.bookies.all())
-
-    @property
-    def level(self) -> int:
-        """The newest format version that all bookies and brokers can read."""
-        return min(self._steady_level.update(self.bookies.all()), self.broker_level())
 
     async def create(
         self,
@@ -229,7 +215,7 @@ class LedgerStore:
         if reserved is not None and is_current and self.clock.monotonic_s() < reserved.expires_s:
             ledger_id = reserved.ledger_id
         metadata = await self._planned(quorums, properties, ledger_id)
-        if metadata.is_striped and self.level >= LONG_STRIPES:
+        if metadata.is_striped:
             metadata = replace(metadata, stripe_entries=stripe_entries)
         try:
             version = await self._records.repository.create(metadata)
@@ -270,7 +256,6 @@ class LedgerStore:
             limits=self.limits,
             writers=self.writers,
             outbox=self.outbox,
-            allows_groups=self.level >= ENTRY_GROUPS,
         )
 
     async def write_whole(
@@ -290,7 +275,6 @@ class LedgerStore:
             health=self._health,
             clock=self.clock,
             limits=self.limits,
-            allows_groups=self.level >= ENTRY_GROUPS,
         ).write(entries)
 
     async def reserve_id(self, quorums: Quorums) -> ReservedId:

@@ -55,7 +55,6 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.activity import NO_ACTIVITY, Activity, HandedOver
 from metadata.brokers import BrokerRegistration
-from metadata.levels import RECENT_IDS
 from metadata.restorations import Restoration
 from metadata.topics import LedgerInfo, Owner, TopicRecord, TopicRepository
 from serverlib.runtime.cycles import free_when_unused
@@ -172,7 +171,7 @@ class ManagedLog(LogPositions):
         NotFound, ConnectionLoss and SessionExpired.
         """
         warm = warm or WarmStart()
-        reserves = expects_appends and warm.ledger_id is None and ledgers.level >= RECENT_IDS
+        reserves = expects_appends and warm.ledger_id is None
         async with warm.reserving_id(ledgers, policy.quorums) if reserves else nullcontext():
             owned = await OwnedTopic.claim(
                 topics=topics,

@@ -18,7 +18,6 @@ from magnetar.errors import BacklogQuotaExceeded, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import yield_to_loop
 from metadata.brokers import BrokerRepository
-from metadata.levels import SPILLED_LEDGERS
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore
 
@@ -59,16 +58,12 @@ class SpillStore:
 
     def refusal(self) -> BacklogQuotaExceeded | None:
         """Return why nothing may be spilled now, or None."""
-        if self._ledgers.level < SPILLED_LEDGERS:
-            reason = "some servers run an older release"
-        elif len(self._own) >= MAX_LEDGERS:
-            reason = f"the broker has already spilled {MAX_LEDGERS:,} ledgers"
-        else:
+        if len(self._own) < MAX_LEDGERS:
             return None
         return BacklogQuotaExceeded(
             "the queue's memory is full (settings memory_topic_bytes and memory_bytes), and it"
-            f" cannot spill to the bookies, because {reason}; consume it faster, or use a durable"
-            " queue"
+            f" cannot spill to the bookies, because the broker has already spilled {MAX_LEDGERS:,}"
+            " ledgers; consume it faster, or use a durable queue"
         )
 
     async def write(

@@ -44,8 +44,6 @@ class WholeWriter:
         health: BookieHealth,
         clock: Clock,
         limits: LedgerLimits,
-        *,
-        allows_groups: bool,
     ) -> None:
         self._empty = replace(planned, state=LedgerState.CLOSED)
         self._records = records
@@ -54,7 +52,6 @@ class WholeWriter:
         self._health = health
         self._clock = clock
         self._limits = limits
-        self._max_group_entries = MAX_GROUP_ENTRIES if allows_groups else 1
         self._pending: deque[tuple[BookieId, AddRequest, asyncio.Future[Status]]] = deque()
         self._pending_bytes = 0
 
@@ -67,7 +64,7 @@ class WholeWriter:
         async for bodies in entries:
             # A nearly full bookie would put recovery adds in its reserve.
             self._require_same(incarnations)
-            for group in _groups(bodies, self._max_group_entries):
+            for group in _groups(bodies):
                 request = AddRequest.of_entries(ledger_id, EntryId(count), NO_ENTRY_ID, group)
                 request.recovery = True  # a bookie that has lost data fences all older ids
                 count, length_bytes = count + len(group), length_bytes + request.entry_bytes
@@ -126,10 +123,12 @@ class WholeWriter:
                 )
 
 
-def _groups(bodies: Sequence[bytes], max_entries: int) -> Iterator[Sequence[bytes]]:
+def _groups(bodies: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
     start = size_bytes = 0
     for at, body in enumerate(bodies):
-        if at > start and (at - start == max_entries or size_bytes + len(body) > MAX_GROUP_BYTES):
+        if at > start and (
+            at - start == MAX_GROUP_ENTRIES or size_bytes + len(body) > MAX_GROUP_BYTES
+        ):
             yield bodies[start:at]
             start, size_bytes = at, 0
         size_bytes += len(body)

@@ -69,12 +69,9 @@ class LedgerWriterHandle:
         limits: LedgerLimits,
         writers: OpenWriters,
         outbox: Outbox,
-        *,
-        allows_groups: bool = False,
     ) -> None:
         self.is_striped = core.is_striped
-        shares_write_sets = not core.is_striped or core.metadata.stripe_entries > 1
-        self.takes_groups = allows_groups and shares_write_sets
+        self.takes_groups = not core.is_striped or core.metadata.stripe_entries > 1
         """Whether `add_group` may be given several entries (R22)."""
         self._max_fragments = limits.max_fragments
         self._overload = Overload(clock, limits, writers.late_bytes, self._send_held)

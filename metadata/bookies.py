@@ -13,7 +13,7 @@ from magnetar.runtime.network import Address
 from metadata import paths
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.directory import Directory
-from metadata.levels import FIRST_LEVEL, LEVEL, level_field
+from metadata.levels import FIRST_LEVEL, LEVEL
 from metadata.records import RecordReader, encode_record
 from metadata.registration import Registrations
 from metadata.store import Cancel, MetadataStore, child_names
@@ -54,13 +54,13 @@ def encode_bookie(registration: BookieRegistration, session_id: int) -> bytes:
     return encode_record(
         {
             "id": registration.bookie_id,
-            "address": _unbracketed(registration.address),
+            "address": str(registration.address),
             "admin_address": _text_of(registration.admin_address),
             "rack": registration.rack,
             "read_only": registration.read_only,
             "incarnation": registration.incarnation,
             "session": f"{session_id:x}",
-            **level_field(registration.level),
+            "level": registration.level,
             **_read_only_fields(registration),
             **({"limbo": True} if registration.limbo else {}),
             **({"free_bytes": registration.free_bytes} if registration.free_bytes else {}),
@@ -97,23 +97,13 @@ def decode_bookie(value: bytes) -> BookieRegistration:
 
 
 def _read_only_fields(registration: BookieRegistration) -> dict[str, str | bool]:
-    """Return the registration fields that describe a read-only bookie. Release 0.1.0 lacks these
-    fields.
-    """
+    """Return the registration fields that describe a read-only bookie."""
     fields: dict[str, str | bool] = {}
     if registration.read_only_because:
         fields["read_only_because"] = registration.read_only_because
     if registration.takes_state:
         fields["takes_state"] = True
     return fields
-
-
-def _unbracketed(address: Address) -> str:
-    """Format a bookie's address without brackets around an IPv6 host.
-
-    During a rolling upgrade, processes of release 0.1.0 read this address and expect no brackets.
-    """
-    return f"{address.host}:{address.port}"
 
 
 def _text_of(address: Address | None) -> str:

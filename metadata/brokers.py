@@ -13,7 +13,7 @@ from metadata import paths
 from metadata.bookies import address_of, optional_address_of
 from metadata.cas import put_settled
 from metadata.directory import Directory
-from metadata.levels import FIRST_LEVEL, HAND_OFF, LEVEL, common_level, level_field
+from metadata.levels import FIRST_LEVEL, LEVEL
 from metadata.records import Json, RecordReader, encode_record
 from metadata.registration import Registrations
 from metadata.store import Cancel, MetadataStore
@@ -98,27 +98,23 @@ def broker_at(brokers: Iterable[BrokerRegistration], address: str) -> BrokerRegi
 
 def hand_off_targets(brokers: Iterable[BrokerRegistration]) -> tuple[BrokerRegistration, ...]:
     """Return the brokers to which topics can be handed over."""
-    return tuple(one for one in brokers if one.level >= HAND_OFF and not one.draining)
+    return tuple(one for one in brokers if not one.draining)
 
 
 def not_draining(brokers: tuple[BrokerRegistration, ...]) -> tuple[BrokerRegistration, ...]:
     """Return the brokers that are not draining, as the candidates for owning a topic.
 
-    In two cases, the draining brokers are returned too:
-
-    - Every broker is draining.
-    - Some broker runs an old release that ignores draining. All brokers must agree on the
-      candidates, so the newer brokers then ignore draining as well.
+    If every broker is draining, all are returned.
     """
-    return brokers if common_level(brokers) < HAND_OFF else hand_off_targets(brokers) or brokers
+    return hand_off_targets(brokers) or brokers
 
 
 def leader_of(brokers: Iterable[BrokerRegistration]) -> BrokerRegistration | None:
     """Return the broker that balances load, or None if no broker is eligible.
 
-    A broker is eligible if it supports topic hand-off and is not draining. The eligible broker with
-    the lowest id is the leader, so no election is needed. When the leader's session ends, its
-    registration disappears and the next broker becomes the leader.
+    A broker is eligible if it is not draining. The eligible broker with the lowest id is the
+    leader, so no election is needed. When the leader's session ends, its registration disappears
+    and the next broker becomes the leader.
     """
     return min(hand_off_targets(brokers), key=lambda one: one.broker_id, default=None)
 
@@ -138,7 +134,7 @@ def encode_broker(registration: BrokerRegistration, session_id: int) -> bytes:
             "session": f"{session_id:x}",
             **({"draining": True} if registration.draining else {}),
             **({"unreachable_bookies": unreachable} if unreachable else {}),
-            **level_field(registration.level),
+            "level": registration.level,
             **({"machine": registration.machine} if registration.machine else {}),
             **({"more_addresses": more} if more else {}),
             **({"listeners": listeners} if listeners else {}),

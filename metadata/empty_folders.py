@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from itertools import islice
@@ -19,7 +18,6 @@ from magnetar.errors import MetadataError, NotEmpty, NotFound
 from metadata import paths
 from metadata.batching import BATCH_SIZE, in_batches
 from metadata.bucket_guards import delete_empty_buckets
-from metadata.levels import OUTER_GUARDS
 from metadata.store import MetadataStore, child_names
 from serverlib.background_work import BackgroundWork
 
@@ -36,9 +34,8 @@ _log = logging.getLogger(__name__)
 class EmptyFolders:
     """Deletes folders in the background. Those that still wait when the process ends stay."""
 
-    def __init__(self, store: MetadataStore, format_level: Callable[[], int]) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
-        self._format_level = format_level
         self._waiting: dict[str, None] = {}
         self._has_work = asyncio.Event()
 
@@ -84,10 +81,12 @@ class EmptyFolders:
         namespaces = sorted({*named, *await self._children(tenants)})
         if root in paths.BUCKETED_ROOTS:
             await self._delete_empty(await self._children(namespaces))
-        elif root in paths.GUARDED_ROOTS:
-            is_safe = self._store.checks_outer_guards and self._format_level() >= OUTER_GUARDS
-            if is_safe and (buckets := await self._children(namespaces)):
-                await delete_empty_buckets(self._store, root, buckets)
+        elif (
+            root in paths.GUARDED_ROOTS
+            and self._store.checks_outer_guards
+            and (buckets := await self._children(namespaces))
+        ):
+            await delete_empty_buckets(self._store, root, buckets)
         await self._delete_empty(namespaces)
         await self._delete_empty(tenants)
 

@@ -50,12 +50,10 @@ class EventRecorder:
     `may_create` says whether this server may begin the history. Others wait until it exists.
     """
 
-    def __init__(
-        self, store: MetadataStore, clock: Clock, may_create: Callable[[], bool] = lambda: False
-    ) -> None:
+    def __init__(self, store: MetadataStore, clock: Clock, *, may_create: bool = False) -> None:
         self._store = store
         self._clock = clock
-        self.may_create = may_create
+        self._may_create = may_create
         self.amend: Callable[[History], Awaitable[None]] | None = None
         """Adds events that depend on the stored history, in the same compare-and-set."""
         self._unwritten: dict[Hashable, ClusterEvent] = {}
@@ -155,7 +153,7 @@ class EventRecorder:
             stored = await self._store.get(paths.EVENTS)
             history = decode_history(stored.value)
         except NotFound:
-            if not self.may_create():
+            if not self._may_create:
                 return False
         except InvalidFrame as error:
             _log.warning("%s; starting a new history", error)

@@ -111,13 +111,13 @@ def cut(
     former: Sequence[LedgerPage],
     version: int,
     digest: bytes,
-    page_ledgers: int | None,
+    page_ledgers: int,
 ) -> Cut:
     """Split a topic's ledger list into pages and a remainder that stays in the topic's record.
 
     `former` holds the existing pages, which are reused where possible. `page_ledgers` is the number
-    of ledgers in a new page. If it is None, no further ledgers move to pages. `version` and
-    `digest` identify the record that is being replaced, and determine the names of new pages.
+    of ledgers in a new page. `version` and `digest` identify the record that is being replaced, and
+    determine the names of new pages.
     """
     pages: list[LedgerPage] = []
     new: dict[str, bytes] = {}
@@ -138,7 +138,7 @@ def cut(
         elif some:
             add(some)
         start = end
-    while page_ledgers is not None and len(ledgers) - start >= 2 * page_ledgers:
+    while len(ledgers) - start >= 2 * page_ledgers:
         add(ledgers[start : start + page_ledgers])
         start += page_ledgers
     return Cut(tuple(pages), new, ledgers[start:])

@@ -259,11 +259,3 @@ class SteadyLevel:
         if self._last <= self._level or now_s - self._held_s >= GONE_S:
             self._level = self._last
         return self._level
-
-
-def level_field(level: int) -> dict[str, int]:
-    """Return the registration field that states a process's format version.
-
-    The result is empty for FIRST_LEVEL, because release 0.1.0 has no such field.
-    """
-    return {} if level == FIRST_LEVEL else {"level": level}

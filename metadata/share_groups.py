@@ -1,4 +1,4 @@
-"""Stores the configs and topics of Kafka's share groups. It needs level `SHARE_GROUPS`.
+"""Stores the configs and topics of Kafka's share groups.
 
 A record holds no position, because the group is a subscription of each of its topics.
 """

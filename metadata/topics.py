@@ -28,7 +28,6 @@ from metadata.ledger_pages import (
     is_obsolete,
 )
 from metadata.ledger_pages import LedgerInfo as LedgerInfo
-from metadata.levels import FIRST_LEVEL, LEDGER_PAGES
 from metadata.records import FORMAT_VERSION, Json, RecordReader, encode_record
 from metadata.retained import NO_RETAINED, RetainedLedgers, decode_retained, encode_retained
 from metadata.scheduled_topics import ScheduledTopics
@@ -343,18 +342,11 @@ class TopicRepository:
     """Stores the records of topics under compare-and-set.
 
     Writes are retried after a lost response to find out their outcome. A long ledger list is split
-    into separate nodes (pages), but only once all brokers can read that format. The `level`
-    callback returns the newest format version that all brokers can read.
+    into separate nodes (pages).
     """
 
-    def __init__(
-        self,
-        store: MetadataStore,
-        level: Callable[[], int] = lambda: FIRST_LEVEL,
-        page_ledgers: int = PAGE_LEDGERS,
-    ) -> None:
+    def __init__(self, store: MetadataStore, page_ledgers: int = PAGE_LEDGERS) -> None:
         self._store = store
-        self._level = level
         self._page_ledgers = page_ledgers
         self._nodes = TopicNodes(store)
         self._pages = LedgerPages(store)
@@ -409,14 +401,7 @@ class TopicRepository:
                 f"cannot write the record of topic {record.name}: its ledger list is incomplete,"
                 " because the record was read without its old ledgers"
             )
-        may_add = version.pages or self._level() >= LEDGER_PAGES
-        parts = cut(
-            record.ledgers,
-            version.pages,
-            version.node,
-            version.digest,
-            self._page_ledgers if may_add else None,
-        )
+        parts = cut(record.ledgers, version.pages, version.node, version.digest, self._page_ledgers)
         named = tuple(page.named for page in parts.pages)
         value = encode_topic(replace(record, ledgers=parts.rest, pages=named) if named else record)
         names = {page.name for page in parts.pages}

@@ -9,10 +9,9 @@ from typing import Final
 
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, AclFilter
-from magnetar.errors import InvalidArgument, NotFound, NotSupported
+from magnetar.errors import InvalidArgument, NotFound
 from magnetar.topic import MAX_NAME_BYTES as MAX_TOPIC_BYTES
 from magnetar.topic import TopicName
-from metadata.levels import ACLS
 from metadata.records import encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, acl_fields
@@ -64,15 +63,13 @@ DENIABLE: Final[Mapping[str, Sequence[str]]] = {
 class AclAdministration:
     """Manages the ACLs of a namespace, which is given as tenant/namespace.
 
-    All methods raise InvalidArgument or ResourceNotFound. `level` returns the newest format version
-    that all brokers can read.
+    All methods raise InvalidArgument or ResourceNotFound.
     """
 
-    def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._namespaces = NamespaceRepository(store)
         self._users = UserRepository(store)
-        self._level = level
 
     async def create(self, namespace: str, acls: Sequence[Acl]) -> None:
         """Store all of the ACLs or none. One that exists is no error."""
@@ -81,11 +78,6 @@ class AclAdministration:
             check_acl(one, tenant)
         allowed = (holder_of(one) for one in acls if one.permission == "allow")
         await check_holders(self._users, tenant, allowed)
-        if self._level() < ACLS:
-            raise NotSupported(
-                "cannot create ACLs during an upgrade, because older brokers would ignore them; try"
-                " again ten minutes after all brokers were upgraded"
-            )
 
         await self._change(namespace, lambda stored: with_acls(namespace, stored, acls))
 

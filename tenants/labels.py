@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from magnetar.abridge import quoted
-from magnetar.errors import InvalidArgument, NotFound, NotSupported
-from metadata.levels import NAMESPACE_DESCRIPTIONS
+from magnetar.errors import InvalidArgument, NotFound
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, NamespaceRepository
 from tenants.acls import split_namespace
 from tenants.administration import change_in_order, namespace_not_found
-from tenants.properties import PropertyChanges, changed_properties, check_changeable
+from tenants.properties import PropertyChanges, changed_properties
 
 MAX_DESCRIPTION_CHARACTERS: Final = 1_024
 MAX_TAGS: Final = 32
@@ -39,29 +38,20 @@ class Labels(NamedTuple):
 
 
 class LabelAdministration:
-    """Manages the labels of a namespace, which is given as tenant/namespace.
+    """Manages the labels of a namespace, which is given as tenant/namespace."""
 
-    `level` returns the newest format version that all brokers can read.
-    """
-
-    def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._namespaces = NamespaceRepository(store)
-        self._level = level
 
     def check(self, labels: Labels) -> None:
-        """Raise InvalidArgument, or NotSupported during an upgrade."""
+        """Raise InvalidArgument for invalid labels."""
         check_tags(labels.tags)
         text = labels.description
         if len(text) > MAX_DESCRIPTION_CHARACTERS or text.encode(errors="replace").decode() != text:
             raise InvalidArgument(
                 f"invalid description {quoted(text)}; use at most"
                 f" {MAX_DESCRIPTION_CHARACTERS:,} characters of Unicode"
-            )
-        if any(labels) and self._level() < NAMESPACE_DESCRIPTIONS:
-            raise NotSupported(
-                "cannot store a description or tags during an upgrade; try again ten minutes after"
-                " all brokers were upgraded"
             )
 
     async def get(self, namespace: str) -> Labels:
@@ -88,7 +78,6 @@ class LabelAdministration:
 
     async def set_properties(self, namespace: str, changes: PropertyChanges) -> dict[str, str]:
         """Change the named properties, and return all as they were before."""
-        check_changeable(self._level())
 
         async def attempt() -> dict[str, str]:
             record, version = await self._existing(namespace)

@@ -12,8 +12,7 @@ import re2
 
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import PatternPermission
-from magnetar.errors import InvalidArgument, NotFound, NotSupported
-from metadata.levels import PATTERN_PERMISSIONS
+from magnetar.errors import InvalidArgument, NotFound
 from metadata.records import encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, pattern_fields
@@ -98,25 +97,18 @@ def merged(
 class PatternAdministration:
     """Manages the pattern permissions of a namespace, which is given as tenant/namespace.
 
-    All methods raise InvalidArgument or ResourceNotFound. `level` returns the newest format version
-    that all brokers can read.
+    All methods raise InvalidArgument or ResourceNotFound.
     """
 
-    def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._namespaces = NamespaceRepository(store)
         self._users = UserRepository(store)
-        self._level = level
 
     async def set(self, namespace: str, *permissions: PatternPermission) -> ByRole:
         """Replace these roles' permissions under any name in one write. Return all earlier ones."""
         for one in permissions:
             check_permission(one)
-        if self._level() < PATTERN_PERMISSIONS:
-            raise NotSupported(
-                "cannot set pattern permissions during an upgrade, because older brokers would"
-                " ignore them; try again ten minutes after all brokers were upgraded"
-            )
         tenant, _ = split_namespace(namespace)
         await check_holders(self._users, tenant, (one.role for one in permissions))
         names: dict[str, set[str]] = {}

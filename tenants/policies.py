@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import dataclasses
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from difflib import get_close_matches
 from enum import IntEnum, StrEnum
@@ -25,7 +25,6 @@ from magnetar.admin.policy_text import parse_policy_value, policy_changes
 from magnetar.cluster_names import cluster_names
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import unit_of
-from metadata.levels import LARGE_MESSAGES
 from tenants.errors import PolicyError
 from tenants.group_policies import DEAD_LETTERS, START, check_group_policy
 from tenants.partition_range import AUTO_RESIZE, partition_range
@@ -37,13 +36,13 @@ INT64_MAX: Final = 2**63 - 1
 MAX_COPIES: Final = 32
 MAX_MESSAGE_SIZE_BYTES: Final = 24 << 20
 OLD_MAX_MESSAGE_SIZE_BYTES: Final = 8 << 20
-"""The maximum before the format version `LARGE_MESSAGES`."""
+"""The maximum before release 0.4."""
 MESSAGE_SIZE: Final = "max_message_size_bytes"
 LARGE_MESSAGE_SIZE: Final = "max_large_message_size_bytes"
-"""The stored field with a `max_message_size_bytes` that older brokers and peers would refuse.
+"""The stored field with a `max_message_size_bytes` above the maximum of release 0.3.
 
-The policy's own field then has their maximum. This one counts only while that is so, because they
-keep it when they change the policy.
+The policy's own field then has that maximum. This one counts only while that is so, because release
+0.3 kept it when it changed the policy.
 """
 EXPIRY_SUSPENDED: Final = "expiry_suspended"
 RETENTION_FOR_KAFKA: Final = "retention_for_kafka"
@@ -1059,16 +1058,6 @@ def with_message_size_split(policies: Mapping[str, Any]) -> dict[str, Any]:
     if (size_bytes := stored.get(MESSAGE_SIZE, 0)) > OLD_MAX_MESSAGE_SIZE_BYTES:
         stored |= {MESSAGE_SIZE: OLD_MAX_MESSAGE_SIZE_BYTES, LARGE_MESSAGE_SIZE: size_bytes}
     return stored
-
-
-def in_force(
-    policies: dict[str, PolicyValue], format_level: Callable[[], int]
-) -> dict[str, PolicyValue]:
-    """Return the policies, with the message size limited to what all brokers can handle."""
-    is_large = int(policies.get(MESSAGE_SIZE, 0)) > OLD_MAX_MESSAGE_SIZE_BYTES
-    if is_large and format_level() < LARGE_MESSAGES:
-        return policies | {MESSAGE_SIZE: OLD_MAX_MESSAGE_SIZE_BYTES}
-    return policies
 
 
 def parse_changes(texts: Iterable[str]) -> dict[str, PolicyValue | None]:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from magnetar.admin.values import EffectivePolicy, PolicyValue
 from magnetar.errors import NotFound, ResourceNotFound
 from magnetar.topic import TopicName
-from metadata.levels import LEVEL
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.policies import (
@@ -18,7 +16,6 @@ from tenants.policies import (
     TopicPolicies,
     checked_from_store,
     default_retention_minutes,
-    in_force,
 )
 
 DEFAULT: Final = "default"
@@ -34,14 +31,7 @@ class PolicyView:
     is missing. A topic need not exist.
     """
 
-    def __init__(
-        self,
-        store: MetadataStore,
-        *,
-        defaults: TopicPolicies | None = None,
-        format_level: Callable[[], int] = lambda: LEVEL,
-    ) -> None:
-        self._format_level = format_level
+    def __init__(self, store: MetadataStore, *, defaults: TopicPolicies | None = None) -> None:
         self._namespaces = NamespaceRepository(store)
         self._policies = PolicyRepository(store)
         self.defaults = defaults if defaults is not None else TopicPolicies()
@@ -91,7 +81,6 @@ class PolicyView:
                 levels[Level.TOPIC] = await self.of_topic(topic)
         if namespace is not None:
             levels[Level.NAMESPACE] = await self.of_namespace(*namespace)
-        levels = {level: in_force(one, self._format_level) for level, one in levels.items()}
         merged = {name: value for level in sorted(levels) for name, value in levels[level].items()}
         defaults = self.defaults
         if minutes := default_retention_minutes(merged):

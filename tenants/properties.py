@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final, Literal
 
-from magnetar.errors import InvalidArgument, NotSupported
-from metadata.levels import STORED_PROPERTIES
+from magnetar.errors import InvalidArgument
 
 MAX_BYTES: Final = {"topic": 64 << 10, "namespace": 16 << 10, "subscription": 4 << 10}
 """The maximum size of all keys and values. A namespace's record also holds its permissions."""
@@ -32,12 +31,3 @@ def changed_properties(
             " bytes; remove or shorten some"
         )
     return tuple(sorted(kept))
-
-
-def check_changeable(level: int) -> None:
-    """Raise NotSupported if the cluster has brokers of an older release."""
-    if level < STORED_PROPERTIES:
-        raise NotSupported(
-            "cannot change properties during an upgrade; try again ten minutes after all brokers"
-            " were upgraded"
-        )

@@ -17,7 +17,6 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata import paths
 from metadata.batching import in_batches
-from metadata.levels import LEVEL
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import NamespaceRepository, PolicyRepository
 from tenants.errors import NamespaceNotFound, PolicyError
@@ -27,7 +26,6 @@ from tenants.policies import (
     PolicyValue,
     TopicPolicies,
     checked_from_store,
-    in_force,
 )
 from tenants.record_cache import RecordCache, Watch
 from tenants.topic_policy_watches import TopicPolicyWatches
@@ -70,8 +68,6 @@ class PolicyResolver:
         self._policies = PolicyRepository(store)
         self._of_topics = TopicPolicyWatches(store)
         self._defaults = defaults if defaults is not None else TopicPolicies()
-        self.format_level: Callable[[], int] = lambda: LEVEL
-        """Returns the format version of all brokers. `on_change` does not report its changes."""
         self._cache: RecordCache[dict[str, PolicyValue]] = RecordCache(max_cached_levels)
         self._overlay: Callable[..., TopicPolicies] = lru_cache(_SHARED_POLICIES)(
             lambda own, **changes: self._defaults.overlay(changes, own)
@@ -228,7 +224,7 @@ class PolicyResolver:
             except PolicyError as error:
                 raise _of_level(error, shown) from None
 
-        return in_force(await self._cache.get(shown, checked, watch), self.format_level)
+        return await self._cache.get(shown, checked, watch)
 
 
 def _namespace_key(tenant: str, name: str) -> str:

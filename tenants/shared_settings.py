@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple
@@ -27,7 +27,6 @@ from metadata.cas import create_settled, put_settled
 from metadata.deletion_marks import STAMPS, DeletionMark, DeletionMarks
 from metadata.event_recorder import EventRecorder
 from metadata.events import Kind
-from metadata.levels import ACLS
 from metadata.records import RecordReader, encode_record
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRecord, decode_namespace, decode_tenant, encode_namespace
@@ -78,19 +77,13 @@ class Stamped(NamedTuple):
 class SharedSettings:
     """Merges this cluster's settings with a peer cluster's settings.
 
-    Each `name` argument is a tenant, a tenant/namespace, or a full topic name. `level` returns the
-    newest format version that all brokers can read.
+    Each `name` argument is a tenant, a tenant/namespace, or a full topic name.
     """
 
     def __init__(
-        self,
-        store: MetadataStore,
-        clock: Clock,
-        level: Callable[[], int],
-        events: EventRecorder | None = None,
+        self, store: MetadataStore, clock: Clock, events: EventRecorder | None = None
     ) -> None:
         self._events = events
-        self._level = level
         self._store = store
         self._marks = DeletionMarks(store)
         self._clock = clock
@@ -170,8 +163,8 @@ class SharedSettings:
             )
 
     def _shareable(self, name: str, theirs: Iterable[Stamped]) -> list[Stamped]:
-        """Return a peer's settings without local policies, and without ACLs that it is unsafe to
-        merge because one of the clusters runs an older release.
+        """Return a peer's settings without local policies, and without the ACLs that it has only
+        a stamp of. See `_SHARES_ACLS`.
         """
         shared = [setting for setting in theirs if setting.key not in _LOCAL]
         dropped = {
@@ -182,8 +175,6 @@ class SharedSettings:
         if dropped:
             shared = [setting for setting in shared if setting not in dropped]
             _log.warning("%s: cluster %s ignores the ACLs; upgrade it", name, min(dropped).cluster)
-        if self._level() < ACLS:  # an older broker's merge would later count as their deletion
-            shared = [setting for setting in shared if not setting.key.startswith(_ACL)]
         return shared
 
     async def _after_deletion(

@@ -1,7 +1,7 @@
 """Stores and caches the limits of whole tenants.
 
-The limits are a field of the tenant's record, so they end with the tenant. Older releases preserve
-that field, and it is not shared with peer clusters.
+The limits are a field of the tenant's record, so they end with the tenant. That field is not
+shared with peer clusters.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from magnetar.admin.values import TenantLimits
 from magnetar.errors import InvalidArgument, InvalidFrame, MagnetarError, NotFound, NotSupported
 from magnetar.runtime.clock import Clock
 from magnetar.topic import check_name
-from metadata.levels import TENANT_LIMITS
 from metadata.store import Cancel, MetadataStore
 from metadata.tenants import TenantRecord, TenantRepository
 from tenants.administration import change_in_order, tenant_not_found
@@ -42,14 +41,12 @@ def limits_of(record: TenantRecord) -> TenantLimits:
 class TenantLimitAdministration:
     """Reads and changes the limits of tenants.
 
-    All methods raise ResourceNotFound. `level` returns the newest format version that all brokers
-    can read.
+    All methods raise ResourceNotFound.
     """
 
-    def __init__(self, store: MetadataStore, level: Callable[[], int]) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
         self._tenants = TenantRepository(store)
-        self._level = level
 
     async def get(self, tenant: str) -> TenantLimits:
         check_name(tenant, "tenant")
@@ -61,16 +58,11 @@ class TenantLimitAdministration:
     async def set(self, tenant: str, changes: Mapping[str, int]) -> TenantLimits:
         """Change the named limits, and return all limits. The value 0 removes a limit.
 
-        Raises InvalidArgument, or NotSupported during an upgrade.
+        Raises InvalidArgument.
         """
         check_name(tenant, "tenant")
         for name, value in changes.items():
             check_limit(name, value)
-        if any(changes.values()) and self._level() < TENANT_LIMITS:
-            raise NotSupported(
-                "cannot limit a tenant during an upgrade, because older brokers would ignore the"
-                " limits; try again ten minutes after all brokers were upgraded"
-            )
 
         async def attempt() -> TenantLimits:
             try:

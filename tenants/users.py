@@ -28,7 +28,7 @@ from magnetar.errors import (
 )
 from magnetar.topic import check_name
 from metadata import paths
-from metadata.levels import ACCESS_KEYS, SEPARATE_USERS, STORED_USERS
+from metadata.levels import SEPARATE_USERS
 from metadata.store import MetadataStore, child_names
 from metadata.tenants import TenantRepository
 from metadata.users import (
@@ -307,13 +307,8 @@ class UserAdministration:
     ) -> AccessKey:
         """Give a user an access key. Without `access_key` and `secret_key`, both are random.
 
-        Raises ResourceExists, or NotSupported during an upgrade or without `--secrets-key`.
+        Raises ResourceExists, or NotSupported without `--secrets-key`.
         """
-        if self._level() < ACCESS_KEYS:
-            raise NotSupported(
-                "cannot create an access key during an upgrade, because older brokers would refuse"
-                " it; try again ten minutes after all brokers were upgraded"
-            )
         random, made = self._random, AccessKey(access_key, secret_key)
         if not access_key and not secret_key:
             made = AccessKey(f"AK{random.randbytes(10).hex().upper()}", random.randbytes(24).hex())
@@ -412,11 +407,6 @@ class UserAdministration:
         return await asyncio.wrap_future(work)
 
     async def _create(self, record: UserRecord) -> UserRecord:
-        if self._level() < STORED_USERS:
-            raise NotSupported(
-                "cannot create a user during an upgrade, because older brokers would refuse its"
-                " logins; try again ten minutes after all brokers were upgraded"
-            )
         limit = (await self._check_tenant(record.tenant)).max_users
         record = replace(record, is_separate=self._level() >= SEPARATE_USERS)
         if not await user_exists(self._users, record.tenant, record.name):

@@ -26,7 +26,6 @@ from ledger.repair.roster import Roster
 from magnetar.ids import BookieId, LedgerId
 from metadata.backups import unfinished_restore
 from metadata.ledgers import LedgerMetadata, LedgerRepository, LedgerState
-from metadata.levels import REPAIR
 from metadata.polled_nodes import PolledFolders
 from metadata.restorations import Restorations
 from serverlib.background_work import BackgroundWork, Job
@@ -39,9 +38,12 @@ _MOVES_AT_ONCE: Final = 4
 
 
 def auditor_of(ledger_id: LedgerId, roster: Roster) -> BookieId | None:
-    """Return the bookie that audits the ledger, or None if no running bookie supports repair."""
-    able = (name for name, bookie in roster.running.items() if bookie.level >= REPAIR)
-    return max(able, key=lambda one: blake2b(f"{one}/{ledger_id}".encode()).digest(), default=None)
+    """Return the bookie that audits the ledger, or None if no bookie runs."""
+    return max(
+        roster.running,
+        key=lambda one: blake2b(f"{one}/{ledger_id}".encode()).digest(),
+        default=None,
+    )
 
 
 class _Finding(NamedTuple):

@@ -98,6 +98,7 @@ class Maintenance:
         unload: Callable[[Topic], Awaitable[None]],
         peers: PeerDirectory,
         cache: TailCache,
+        level: Callable[[], int],
     ) -> None:
         self._store = store
         self._gate = gate
@@ -108,6 +109,7 @@ class Maintenance:
         self._clock = background.clock
         self._limits = limits
         self._unload = unload
+        self._level = level
         self._peers = peers
         self._cache = cache
         self.policy_changes = 0
@@ -179,10 +181,10 @@ class Maintenance:
             _log.warning("%s: maintenance was postponed: %s", topic.name, error)
 
     async def _maintain_forever(self) -> None:
-        level = self._resolver.format_level()
+        level = self._level()
         for turn in count():
             await self._clock.sleep(self._limits.maintenance_interval_s)
-            before, level = level, self._resolver.format_level()
+            before, level = level, self._level()
             if level != before:
                 self.policies_changed()
             await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)

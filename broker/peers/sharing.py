@@ -77,11 +77,10 @@ class Sharing:
         directory: PeerDirectory,
         transport: Callable[[str], Transport],
         clock: Clock,
-        level: Callable[[], int],
         events: EventRecorder | None = None,
     ) -> None:
-        self.settings = SharedSettings(store, clock, level, events)
-        self._cached_settings = SharedSettings(cache, clock, level)
+        self.settings = SharedSettings(store, clock, events)
+        self._cached_settings = SharedSettings(cache, clock)
         self._store = store
         self._cache = cache
         self._marks = DeletionMarks(store)

@@ -105,7 +105,7 @@ from metadata.deletion_marks import DeletionMarks
 from metadata.empty_folders import EmptyFolders
 from metadata.event_recorder import EventRecorder
 from metadata.ledgers import LedgerRepository
-from metadata.levels import EVENTS, SteadyLevel
+from metadata.levels import SteadyLevel
 from metadata.tenant_usage import UsageReports
 from metadata.topics import TopicRepository
 from serverlib.background_work import BackgroundWork
@@ -163,7 +163,7 @@ class BrokerParts:
             lambda tenant: self.tenant_limits.of(tenant).max_connections,
         )
         self.reauthorizer = self.connections.reauthorizer
-        self.topic_records = TopicRepository(store, self._common_level, limits.topic_page_ledgers)
+        self.topic_records = TopicRepository(store, limits.topic_page_ledgers)
         self.metadata_cache = CachedStore(store)
         self.cached_topics = CachedTopics(self.metadata_cache, context.resolver)
         self.default_retention = DefaultRetention(store, context.resolver)
@@ -175,7 +175,7 @@ class BrokerParts:
             self.tenant_limits.of,
             self._memory_topics_of,
         )
-        self.topic_subscriptions = TopicSubscriptions(store, self.catalog, self._common_level)
+        self.topic_subscriptions = TopicSubscriptions(store, self.catalog)
         self.epoch_progress = EpochProgress(store, self.topic_subscriptions, clock, context.random)
         self.internal_topics = InternalTopicRules(
             self.catalog, context.resolver, self._delayed_topics
@@ -195,8 +195,7 @@ class BrokerParts:
         )
         self.directory = self.membership.brokers.directory()
         self.level = SteadyLevel(clock)
-        self.events = EventRecorder(store, clock, lambda: self._common_level() >= EVENTS)
-        context.ledgers.broker_level = context.resolver.format_level = self._common_level
+        self.events = EventRecorder(store, clock, may_create=True)
         self.schemas = SchemaRegistry(store, context.resolver, clock)
 
     def _build_topic_factory(self, context: BrokerContext) -> None:
@@ -370,7 +369,7 @@ class BrokerParts:
         self.leaders = Leaders(
             self.locator, self.catalog, self.cached_topics, self.directory, context.clock
         )
-        self.link_server = LinkServer(self.locator, self.topic_lifecycle, self._common_level)
+        self.link_server = LinkServer(self.locator, self.topic_lifecycle)
         self.links = LinkContext(
             context.settings.exchanges, context.clock, context.random, self._connect
         )
@@ -388,6 +387,7 @@ class BrokerParts:
             unload=self.claims.unload,
             peers=context.peers,
             cache=self.cache,
+            level=self._common_level,
         )
         self.balancer = Balancer(
             membership=self.membership,
@@ -523,7 +523,6 @@ class BrokerParts:
                 offload=None if self.offloading is None else self.offloading.store,
                 directory=self.directory,
                 send_cut=self._send_cut,
-                level=self._common_level,
                 clock=context.clock,
                 random=context.random,
                 limits=context.settings.backup,
@@ -568,7 +567,7 @@ class BrokerParts:
             resident_bytes=self._context.resident_bytes,
         )
         self.departures = Departures(self.directory, clock)
-        self.empty_folders = EmptyFolders(store, self._common_level)
+        self.empty_folders = EmptyFolders(store)
         self.ledger_census = LedgerCensus(LedgerRepository(store), self.background)
 
     # --- callbacks through which a component reaches components that are created after it
@@ -607,7 +606,7 @@ class BrokerParts:
 
     def _common_level(self) -> int:
         brokers, me = self.directory.all(), self.membership.registration
-        # The directory may not show this broker yet, and an empty one means the first level.
+        # The directory may not show this broker yet, and an empty one means the minimum.
         return self.level.update(brokers if brokers or me is None else (me,))
 
     def _should_load(self, name: str) -> bool:

@@ -18,12 +18,11 @@ from ledger.backup.participant import CutLost, CutRequest, CutResponse, CutStep
 from ledger.driver import LedgerStore
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done, for_each
-from magnetar.errors import ConnectionFailed, LedgerNotFound, MagnetarError, NotSupported
+from magnetar.errors import ConnectionFailed, LedgerNotFound, MagnetarError
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import yield_to_loop
 from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository
 from metadata.ledgers import LedgerRepository, LedgerState
-from metadata.levels import BACKUPS
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord
 
@@ -115,8 +114,6 @@ class Cutter:
     async def _begin(self) -> None:
         await self._sync()
         self._brokers = await BrokerRepository(self._store).list()
-        if old := [one.broker_id for one in self._brokers if one.level < BACKUPS]:
-            raise NotSupported(f"broker {old[0]} has an older release; finish the upgrade first")
         self._cut_id = next(self._cut_ids)
         self._mirror, self._open, self._is_tracked = Mirror(self._store), {}, True
         try:

@@ -39,7 +39,6 @@ from metadata.backups import unfinished_restore
 from metadata.brokers import BrokerRepository
 from metadata.cas import create_settled, delete_settled, put_settled
 from metadata.ledgers import RESTORED_PROPERTIES, LedgerRepository
-from metadata.levels import LEVEL
 from metadata.offloads import ObjectStoreRepository, Offload
 from metadata.records import encode_record
 from metadata.restorations import Restorations
@@ -246,7 +245,7 @@ class Restore:
         stored = await self._stored_entries(ledger)
         if not ledger.entries or stored == ledger.entries:
             return
-        record, _ = await TopicRepository(self._store, lambda: LEVEL).get(ledger.topic)
+        record, _ = await TopicRepository(self._store).get(ledger.topic)
         if (info := record.ledger(ledger.ledger_id)) is not None and info.entries < 0:
             await self._to_bookies(replace(ledger, entries=0))
         elif stored is not None:  # an earlier run has left it closed and empty
@@ -304,7 +303,7 @@ class Restore:
 
     async def _replace_offloads(self, name: str) -> None:
         """Make the topic name this cluster's objects, and none of the original's."""
-        topics = TopicRepository(self._store, lambda: LEVEL)
+        topics = TopicRepository(self._store)
         record, version = await topics.get(name)
         infos = (replace(one, offload=self._offloads.get(one.ledger_id)) for one in record.ledgers)
         below = record.offload_below if self._target.offload else 0

@@ -41,7 +41,7 @@ from magnetar.runtime.clock import Clock, yield_to_loop
 from metadata.backups import BackupProgress, Backups, BackupsRecord, BackupState
 from metadata.brokers import BrokerDirectory
 from metadata.cluster import read_cluster
-from metadata.levels import BACKUPS, LEVEL
+from metadata.levels import LEVEL
 from metadata.original import OriginalRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
@@ -69,7 +69,6 @@ class BackupContext:
     offload: OffloadStore | None
     directory: BrokerDirectory
     send_cut: SendCut
-    level: Callable[[], int]
     clock: Clock
     random: Random
     limits: BackupLimits
@@ -116,11 +115,6 @@ class BackupRunner:
         """
         context, repository = self._context, self.repository()
         check_keep(keep)
-        if context.level() < BACKUPS:
-            raise NotSupported(
-                "cannot make a backup during an upgrade; try again ten minutes after all brokers"
-                " were upgraded"
-            )
         job = _Job(context, repository, self.records, await self.series(), full, keep)
         task = asyncio.get_running_loop().create_task(job.run(), name="backup")
         self.tasks.append(task)

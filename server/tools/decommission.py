@@ -26,7 +26,6 @@ from magnetar.ids import BookieId, LedgerId
 from magnetar.topic import TopicName
 from metadata.batching import in_batches
 from metadata.ledgers import LedgerMetadata, LedgerState
-from metadata.levels import REPAIR
 from metadata.restorations import Restorations
 from metadata.topics import all_topics
 from server.tools.fsck import Report, count_copies
@@ -206,12 +205,6 @@ async def _check_known(parts: RepairParts, bookie: BookieId) -> None:
 
 
 def _check_possible(parts: RepairParts, bookie: BookieId, ledgers: list[LedgerMetadata]) -> None:
-    roster = parts.roster.now()
-    if old := [name for name, one in roster.running.items() if one.level < REPAIR]:
-        raise InvalidArgument(
-            "some bookies run an older release that does not support decommissioning;"
-            f" upgrade {', '.join(old)} first"
-        )
     if problem := _too_few_bookies(parts, bookie, ledgers):
         raise NotEnoughBookies(problem)
 

@@ -15,7 +15,6 @@ from magnetar.ids import LedgerId
 from metadata import paths
 from metadata.brokers import decode_broker
 from metadata.ledgers import ADOPTED_PROPERTIES, STATE_PROPERTIES, LedgerMetadata, LedgerState
-from metadata.levels import FIRST_LEVEL
 from metadata.registration import Registrations, session_of
 from metadata.restorations import Restorations, RestorationsRecord
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -56,9 +55,7 @@ class Orphans:
         still add the ledgers to topics.
         """
         for value in (await Registrations(self._parts.store).values(paths.BROKERS)).values():
-            broker = decode_broker(value)
-            session = "" if broker.level == FIRST_LEVEL else session_of(value)
-            self._broker_by_session[session] = broker.broker_id
+            self._broker_by_session[session_of(value)] = decode_broker(value).broker_id
 
     async def settle(self, ledger_id: LedgerId) -> str | None:
         """Delete a ledger that belongs to no topic, if the deletion is allowed and safe.

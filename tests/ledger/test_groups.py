@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -12,7 +11,6 @@ from ledger.entry_group import MAX_GROUP_BYTES, MAX_GROUP_ENTRIES, encode_group,
 from ledger.managed_log import LogPolicy
 from ledger.quorum import Quorums
 from magnetar.errors import InvalidFrame, LedgerFenced
-from metadata.levels import ENTRY_GROUPS
 from tests.ledger.cluster import Results, append, cluster, read_all
 from tests.support.waiting import eventually
 
@@ -108,22 +106,6 @@ async def test_a_roll_includes_the_entries_that_wait_for_their_group(made) -> No
     await log.roll()
 
     assert [one.entries for one in log.record.ledgers] == [2]
-
-
-@pytest.mark.parametrize("older", ["broker", "bookie", "stopped bookie"])
-async def test_there_are_no_groups_during_an_upgrade(made, older) -> None:
-    store = made.new_store()
-    assert (await store.create(Quorums())).takes_groups
-    if older == "broker":
-        store.broker_level = lambda: ENTRY_GROUPS - 1
-    else:
-        old = replace(made.directory.get("k1"), bookie_id="old", level=ENTRY_GROUPS - 1)
-        await made.repository.register(old)
-        await eventually(lambda: made.directory.get("old"))
-        if older == "stopped bookie":
-            await made.unregister("old")
-
-    assert not (await store.create(Quorums())).takes_groups
 
 
 async def test_a_replacement_gets_the_whole_group_and_a_new_owner_its_entries(made) -> None:

@@ -15,7 +15,6 @@ from ledger.offload.layout import Block, ObjectBuilder, ObjectDamaged, decode_in
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
 from metadata.ledger_pages import PAGE_LEDGERS, decode_page, encode_page
-from metadata.levels import LEVEL
 from metadata.offloads import (
     EntrySummary,
     ObjectStoreRecord,
@@ -135,7 +134,7 @@ async def test_offloading_a_ledger_writes_no_more_metadata_in_a_longer_topic(mon
             return write(path, value, *rest, **options)
 
         monkeypatch.setattr(session, method, counted)
-    topics, written = TopicRepository(session, lambda: LEVEL), []
+    topics, written = TopicRepository(session), []
     for count in (3 * PAGE_LEDGERS - 1, 12 * PAGE_LEDGERS - 1):
         infos = [
             LedgerInfo(big + one, 10**6, 1 << 30, big, 10**12, 10**12, offload=offload)

@@ -14,7 +14,6 @@ from ledger.stripe_sizer import MAX_SAMPLE_ENTRIES, StripeSizer
 from ledger.wire import AddRequest, ReadRequest, StripeFilter
 from magnetar.errors import NotSupported
 from metadata.ledgers import encode_ledger
-from metadata.levels import LONG_STRIPES
 from metadata.records import RecordReader
 from tests.ledger.cluster import LIMITS, Results, append, cluster, read_all
 from tests.ledger.repairing import SkippingClock, entries_on, repair_parts, take_down
@@ -134,14 +133,13 @@ def test_sizes_that_change_every_second_cause_few_rollovers() -> None:
     assert 5 < len(lengths) < 15
 
 
-async def test_older_releases_refuse_long_stripes_and_get_none(made) -> None:
+async def test_only_long_stripes_have_the_newer_format_and_take_groups(made) -> None:
     new = await made.store.create(WIDE, stripe_entries=8)
     plain = await made.store.create(Quorums(), stripe_entries=8)
-    made.store.broker_level = lambda: LONG_STRIPES - 1
-    old = await made.store.create(WIDE, stripe_entries=8)
+    short = await made.store.create(WIDE)
 
-    assert not old.takes_groups
-    for writer in (old, plain):
+    assert new.takes_groups and plain.takes_groups and not short.takes_groups
+    for writer in (short, plain):
         RecordReader("ledger", encode_ledger(writer.metadata), newest=1)
     with pytest.raises(NotSupported):
         RecordReader("ledger", encode_ledger(new.metadata), newest=1)

@@ -9,7 +9,6 @@ from magnetar.errors import BadVersion
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
 from metadata.empty_folders import EmptyFolders
-from metadata.levels import OUTER_GUARDS
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import child_names
 from metadata.topic_generations import TopicGenerations
@@ -26,8 +25,8 @@ async def store():
     await embedded.close()
 
 
-async def delete_folders(store, level=OUTER_GUARDS):
-    await EmptyFolders(store, lambda: level).delete(["shop/orders", "shop"])
+async def delete_folders(store):
+    await EmptyFolders(store).delete(["shop/orders", "shop"])
 
 
 async def create_and_delete(store):
@@ -39,8 +38,7 @@ async def create_and_delete(store):
     return version
 
 
-@pytest.mark.parametrize(("level", "left"), [(OUTER_GUARDS, []), (OUTER_GUARDS - 1, ["/topics"])])
-async def test_folders_stay_only_if_an_older_broker_relies_on_them(store, level, left):
+async def test_no_folder_of_deleted_topics_stays(store):
     topics = PartitionedTopicRepository(store)
     for name in (NAME, f"{NAME}-too"):
         await topics.create(PartitionedTopicRecord(name, 2))
@@ -48,9 +46,9 @@ async def test_folders_stay_only_if_an_older_broker_relies_on_them(store, level,
         await topics.delete(name)
     await TopicGenerations(store).advance("shop", "orders")
 
-    await delete_folders(store, level)
+    await delete_folders(store)
 
-    assert [root for root in paths.NAMESPACE_ROOTS if await child_names(store, root)] == left
+    assert [root for root in paths.NAMESPACE_ROOTS if await child_names(store, root)] == []
 
 
 async def test_a_former_owner_cannot_write_to_a_topic_in_a_recreated_bucket(open_session):

@@ -53,7 +53,7 @@ def take_over(recorder, topic="t"):
 
 async def test_a_takeover_of_ten_thousand_topics_in_100_seconds_takes_eight_writes(store):
     clock = SteppedClock()
-    recorder = EventRecorder(store, clock, lambda: True)
+    recorder = EventRecorder(store, clock, may_create=True)
     running = asyncio.create_task(recorder.run())
     for second in range(170):
         for number in range(100 if second < 100 else 0):
@@ -68,7 +68,7 @@ async def test_a_takeover_of_ten_thousand_topics_in_100_seconds_takes_eight_writ
 
 @pytest.mark.parametrize("fault", [Fault.REQUEST_LOST, Fault.RESPONSE_LOST])
 async def test_an_unconfirmed_write_is_repeated_without_counting_twice(store, fault):
-    recorder = EventRecorder(store, SteppedClock(), lambda: True)
+    recorder = EventRecorder(store, SteppedClock(), may_create=True)
     take_over(recorder)
     store.faults.append(fault)
     assert not await recorder.write()

@@ -25,7 +25,6 @@ from magnetar.ids import BrokerId, LedgerId
 from metadata import paths
 from metadata.embedded.store import EmbeddedStore
 from metadata.ledger_pages import decode_page, encode_page
-from metadata.levels import LEDGER_PAGES, SUSPECTS
 from metadata.partitioned_topics import PartitionedTopicRepository
 from metadata.store import MetadataStore, child_names
 from metadata.topic_nodes import TopicVersion
@@ -46,8 +45,8 @@ NAME = "persistent://public/default/orders"
 PAGE = 3
 
 
-def repository(store: Any, level: int = LEDGER_PAGES) -> TopicRepository:
-    return TopicRepository(store, lambda: level, PAGE)
+def repository(store: Any) -> TopicRepository:
+    return TopicRepository(store, PAGE)
 
 
 def infos(first: int, end: int) -> tuple[LedgerInfo, ...]:
@@ -139,21 +138,6 @@ async def test_below_the_limit_the_record_is_as_ever() -> None:
 
     assert (await store.get(paths.topic(NAME))).value == encode_topic(short)
     assert b'"v":1' in encode_topic(short) and b"pages" not in encode_topic(short)
-
-
-async def test_no_page_is_written_before_every_broker_reads_them() -> None:
-    store = EmbeddedStore.open(None).open_session()
-    level, record = SUSPECTS, record_of(0, 20)
-    topics = TopicRepository(store, lambda: level, PAGE)
-    await topics.create(TopicRecord(NAME))
-    version = await topics.update(record, (await topics.get(NAME))[1])
-    assert (await store.get(paths.topic(NAME))).value == encode_topic(record)
-
-    level = LEDGER_PAGES
-    version = await topics.update(record, version)
-
-    assert len(await pages(store)) == 5
-    assert await topics.get(NAME) == (record, version)
 
 
 async def test_who_reads_no_pages_is_refused_rather_than_misled() -> None:

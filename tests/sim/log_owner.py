@@ -14,7 +14,6 @@ from magnetar.errors import LedgerClosed, LedgerError, MagnetarError
 from magnetar.ids import BrokerId, EntryId
 from metadata.bookies import BookieRepository
 from metadata.ledgers import LedgerRepository
-from metadata.levels import LEVEL
 from metadata.topics import TopicRepository
 from tests.sim.history import Place
 from tests.sim.network import SimNetwork
@@ -83,7 +82,7 @@ class LedgerUser(Process):
             topic,
             BrokerId(self.name),
             self.incarnation,
-            topics=TopicRepository(self.store, lambda: LEVEL, config.page_ledgers),
+            topics=TopicRepository(self.store, config.page_ledgers),
             ledgers=ledgers,
             clock=self.clock,
             policy=LogPolicy(config.quorums, max_ledger_entries=config.max_ledger_entries),

@@ -15,7 +15,6 @@ from dataclasses import replace
 from magnetar.errors import MetadataError
 from metadata import paths
 from metadata.empty_folders import EmptyFolders
-from metadata.levels import LEVEL
 from metadata.topics import TopicRecord, TopicRepository, decode_topic
 from tests.sim.config import Config
 from tests.sim.loop import SimLoop
@@ -74,7 +73,7 @@ class RecreatedTopic:
         await topics.delete(TOPIC, version)
 
     async def _delete_folders(self, store: SimStore) -> None:
-        await EmptyFolders(store, lambda: LEVEL).delete([NAMESPACE])
+        await EmptyFolders(store).delete([NAMESPACE])
 
     async def _write_late(self, store: SimStore) -> None:
         topics = TopicRepository(store)

@@ -9,7 +9,6 @@ import pytest
 
 from metadata.cluster import initialize_cluster
 from metadata.embedded.store import EmbeddedStore
-from metadata.levels import LEVEL
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import SharedSettings
 
@@ -19,11 +18,10 @@ class Cluster:
         self.name, self.store = name, EmbeddedStore.open(None)
         self.session = self.store.open_session()
         self.clock = SimpleNamespace(wall_ms=lambda: now_ms)
-        self.level = LEVEL
         self.tenants = TenantAdministration(self.session)
 
     async def merge(self, theirs=()):
-        return await SharedSettings(self.session, self.clock, lambda: self.level).merge(
+        return await SharedSettings(self.session, self.clock).merge(
             self.name, "public/default", theirs
         )
 

@@ -9,7 +9,6 @@ from broker.access.rules import PRODUCE
 from broker.api.requests import Principal
 from broker.features.queues.requests import queue_resource
 from magnetar.enums import AccessControlMode
-from metadata.levels import LEVEL
 from metadata.tenants import NamespaceRepository
 from metadata.users import UserRecord, UserRepository
 from tenants.acls import AclAdministration
@@ -27,8 +26,8 @@ class Shop:
     def __init__(self, store) -> None:
         self.store = store
         self.grants = PermissionAdministration(store)
-        self.acls = AclAdministration(store, lambda: LEVEL)
-        self.patterns = PatternAdministration(store, lambda: LEVEL)
+        self.acls = AclAdministration(store)
+        self.patterns = PatternAdministration(store)
 
     async def add_user(self, tenant: str, name: str) -> None:
         await UserRepository(self.store).put(UserRecord(tenant, name, (), ()), None)

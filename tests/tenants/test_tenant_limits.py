@@ -8,10 +8,9 @@ from typing import Any
 
 import pytest
 
-from magnetar.errors import InvalidArgument, NotSupported, ResourceNotFound
+from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.runtime.clock import SystemClock
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from metadata.levels import LEVEL, TENANT_LIMITS
 from metadata.tenants import TenantRecord, TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.shared_settings import SharedSettings
@@ -35,7 +34,7 @@ async def session() -> AsyncIterator[EmbeddedSession]:
 
 @pytest.fixture
 def limits(session: EmbeddedSession) -> TenantLimitAdministration:
-    return TenantLimitAdministration(session, lambda: LEVEL)
+    return TenantLimitAdministration(session)
 
 
 async def test_a_change_keeps_the_other_limits(limits: TenantLimitAdministration) -> None:
@@ -56,13 +55,6 @@ async def test_an_invalid_limit_is_refused(
         await limits.set("shop", changes)
 
 
-async def test_limits_wait_for_the_end_of_an_upgrade(session: EmbeddedSession) -> None:
-    with pytest.raises(NotSupported):
-        await TenantLimitAdministration(session, lambda: TENANT_LIMITS - 1).set(
-            "shop", {"max_topics": 1}
-        )
-
-
 async def test_limits_outlast_other_changes_and_end_with_the_tenant(
     session: EmbeddedSession, limits: TenantLimitAdministration
 ) -> None:
@@ -70,7 +62,7 @@ async def test_limits_outlast_other_changes_and_end_with_the_tenant(
     await limits.set("shop", {"max_topics": 3})
 
     await tenants.update_tenant("shop", admin_roles=["boss"])
-    shared = await SharedSettings(session, SystemClock(), lambda: LEVEL).merge("east", "shop")
+    shared = await SharedSettings(session, SystemClock()).merge("east", "shop")
 
     assert [one.key for one in shared] == ["admin_roles"]
     assert (await limits.get("shop")).max_topics == 3

@@ -147,7 +147,7 @@ async def test_an_interrupted_deletion_leaves_no_right_without_its_user(shop, mo
 
 @each_kind
 async def test_a_peer_loses_the_rights_too_and_does_not_send_them_back(shop, peer, kind):
-    east, west = (SharedSettings(one.store, SystemClock(), lambda: LEVEL) for one in (shop, peer))
+    east, west = (SharedSettings(one.store, SystemClock()) for one in (shop, peer))
 
     async def exchange() -> None:
         for name in ("shop", SALES):

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from magnetar.errors import InvalidArgument, NotSupported, ResourceExists, ResourceNotFound
+from magnetar.errors import InvalidArgument, ResourceExists, ResourceNotFound
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
-from metadata.levels import LEVEL, STORED_USERS
+from metadata.levels import LEVEL
 from metadata.tenants import TenantRepository
 from tenants.administration import TenantAdministration
 from tenants.passwords import SCRAM_SHA_256, SCRAM_SHA_512, derive_verifier
@@ -79,14 +79,12 @@ async def test_invalid_names_are_refused(users, name) -> None:
         await users.create("shop", name, "pw")
 
 
-async def test_a_user_needs_a_free_name_a_tenant_and_upgraded_brokers(users, session) -> None:
+async def test_a_user_needs_a_free_name_and_a_tenant(users) -> None:
     await users.create("shop", "alice", "pw")
     with pytest.raises(ResourceExists):
         await users.create("shop", "alice", "pw")
     with pytest.raises(ResourceNotFound):
         await users.create("bank", "alice", "pw")
-    with pytest.raises(NotSupported):
-        await UserAdministration(session, lambda: STORED_USERS - 1).create("", "bob", "pw")
 
 
 @pytest.mark.parametrize("is_interrupted", [False, True])
@@ -136,7 +134,7 @@ async def test_unknown_names_take_no_entry_and_no_watch(users, session, monkeypa
 @pytest.mark.parametrize("limit", [2, 20])
 async def test_a_tenant_has_at_most_max_users(session, limit) -> None:
     users = UserAdministration(session, lambda: LEVEL, cache=UserCache(session))
-    await TenantLimitAdministration(session, lambda: LEVEL).set("shop", {"max_users": limit})
+    await TenantLimitAdministration(session).set("shop", {"max_users": limit})
     hashed, verifier = f"$rabbitmq${'A' * 48}", derive_verifier(SCRAM_SHA_256, 4096, b"s", "pw")
 
     imports = (users.create("shop", f"u{n}", "", imported_hash=hashed) for n in range(limit + 3))

@@ -23,11 +23,10 @@ from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerSettings
 from magnetar.admin.values import BrokerLoad
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceInUse, ResourceNotFound
+from magnetar.errors import MagnetarError, NotOwner, ResourceInUse, ResourceNotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets
-from metadata.levels import HAND_OFF
 
 POLL_INTERVAL_S: Final = 0.02
 LEAVING_PASSES: Final = 2
@@ -133,8 +132,7 @@ class Balancer:
     def peer(self, broker_id: str) -> Peer:
         """Return the `Peer` for a broker id.
 
-        Raises ResourceNotFound if no live broker has the id. Raises NotSupported if the broker's
-        release is too old to move topics.
+        Raises ResourceNotFound if no live broker has the id.
         """
         return self if broker_id == self._broker_id else self._connect(self._named(broker_id))
 
@@ -199,8 +197,6 @@ class Balancer:
             raise ResourceNotFound(
                 f"no live broker has the id {broker_id!r}; the live brokers are: {alive}"
             )
-        if found.level < HAND_OFF:
-            raise NotSupported(f"{broker_id} runs a release that cannot move topics; upgrade it")
         return found
 
     def _has_successor(self) -> bool:

@@ -27,7 +27,6 @@ from magnetar.admin.values import BrokerLoad
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, hand_off_targets, leader_of
-from metadata.levels import HAND_OFF
 
 MEASURED_TOPICS_PER_S: Final = 5_000
 """The maximum number of topics per second whose load a broker has to measure.
@@ -94,8 +93,7 @@ class Leader:
 
     async def collect(self) -> list[BrokerLoad]:
         """Return the loads of the brokers that respond."""
-        brokers = [one for one in self._directory.all() if one.level >= HAND_OFF]
-        return await loads_of(brokers, self._connect)
+        return await loads_of(self._directory.all(), self._connect)
 
     async def allowed(self, topics: Iterable[str]) -> Allowed:
         """Return the brokers to which each topic may be moved."""

@@ -28,7 +28,6 @@ from broker.topic.topic import Topic
 from magnetar.errors import BadVersion, ConnectionFailed, NotFound, PartitionNotFound, TopicNotFound
 from magnetar.topic import TopicName
 from metadata import paths
-from metadata.levels import TOPIC_SUBSCRIPTIONS
 from metadata.operations import CANCELLED, OperationKind, OperationRepository, subscription_key
 from metadata.partitioned_topics import PartitionedTopicRecord
 from metadata.store import MetadataStore
@@ -47,23 +46,15 @@ The function returns how many stored messages lie before a new subscription's st
 class TopicSubscriptions:
     """Applies the subscriptions of partitioned topics. Every method may raise MetadataError."""
 
-    def __init__(
-        self, store: MetadataStore, catalog: TopicCatalog, level: Callable[[], int]
-    ) -> None:
+    def __init__(self, store: MetadataStore, catalog: TopicCatalog) -> None:
         self.records = SubscriptionRepository(store)
         self._operations = OperationRepository(store)
         self._catalog = catalog
-        self._level = level
         self.subscribe: Subscribe | None = None
         """The function that changes a subscription in all partitions.
 
         `broker.service.administration` sets it when the broker starts.
         """
-
-    @property
-    def supported(self) -> bool:
-        """Whether all brokers support subscriptions that span the partitions of a topic."""
-        return self._level() >= TOPIC_SUBSCRIPTIONS
 
     async def base_of(self, name: TopicName) -> PartitionedTopicRecord | None:
         """Return the record of a partitioned topic, given its name or the name of one of its
@@ -168,7 +159,7 @@ class TopicSubscriptions:
         lasting = name.persistent and request.durable and request.subscription
         if lasting and not topic.policies.auto_create_subscriptions:
             await self._require_existing(topic, request.subscription)
-        if name.partition < 0 or not lasting or self.subscribe is None or not self.supported:
+        if name.partition < 0 or not lasting or self.subscribe is None:
             return request
         own_name = broadcast_groups.with_internal_name(
             request, topic.state.subscriptions

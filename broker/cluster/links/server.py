@@ -20,18 +20,14 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.topic import TopicName
-from metadata.levels import QUEUES
 
 
 class LinkServer:
     """Names the owner to which a link connects, and passes incoming links to their features."""
 
-    def __init__(
-        self, locator: TopicLocator, lifecycle: TopicLifecycle, level: Callable[[], int]
-    ) -> None:
+    def __init__(self, locator: TopicLocator, lifecycle: TopicLifecycle) -> None:
         self.locator = locator
         self._lifecycle = lifecycle
-        self._level = level
         self._acceptors: dict[str, Acceptor] = {}
 
     def register(self, field: str, acceptor: Acceptor) -> None:
@@ -47,11 +43,6 @@ class LinkServer:
         TopicNotFound if the topic is missing and `create` is false.
         """
         self.locator.membership.check_serving()
-        if self._level() < QUEUES:
-            raise NotSupported(
-                "a broker runs a release without queues and MQTT; wait until ten minutes after"
-                " all brokers were upgraded"
-            )
         lookup = partial(self.locator.lookup, name, unreachable, must_exist=True, load=True)
         try:
             found = await lookup(create=True)

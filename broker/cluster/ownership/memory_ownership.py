@@ -19,7 +19,6 @@ from broker.cluster.ownership.placement import Placement
 from broker.settings import BrokerLimits
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerRegistration
-from metadata.levels import common_level
 
 
 class Brokers(Protocol):
@@ -90,8 +89,7 @@ class MemoryOwnership:
         )
         if keepers := [one for one in candidates if is_temporary_at(topic, one.incarnation)]:
             return None if keepers[0] is me else keepers[0]
-        level = common_level((me, *self._brokers.all()))
-        found = preferred(topic, self._placement.narrow(topic, candidates), level)
+        found = preferred(topic, self._placement.narrow(topic, candidates))
         return None if found is None or found is me else found
 
     async def for_lookup(self, topic: str, unreachable_address: str) -> Place:

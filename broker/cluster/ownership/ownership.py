@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import zlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
@@ -35,7 +34,6 @@ from magnetar.errors import ConnectionFailed, MagnetarError, NotFound, NotOwner
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
 from metadata.brokers import BrokerDirectory, BrokerRegistration, BrokerRepository, not_draining
-from metadata.levels import EVEN_PLACEMENT, common_level
 from metadata.topics import Owner
 
 _log = logging.getLogger(__name__)
@@ -121,22 +119,14 @@ class _Probed:
     """Whether the probe has confirmed a report that the broker is unreachable."""
 
 
-def preferred(
-    topic: str, brokers: tuple[BrokerRegistration, ...], level: int | None = None
-) -> BrokerRegistration | None:
+def preferred(topic: str, brokers: tuple[BrokerRegistration, ...]) -> BrokerRegistration | None:
     """Choose the broker for an unowned topic by rendezvous hashing.
 
     All brokers make the same choice, and few topics move when a broker joins or leaves.
-
-    The hash function differs between releases. It is selected by `level`, the newest feature
-    version that all brokers support. By default, `level` is computed from `brokers`, so pass it if
-    `brokers` is only part of the cluster.
     """
-    level = common_level(brokers) if level is None else level
-    weight = _blake2 if level >= EVEN_PLACEMENT else zlib.crc32
     return max(
         not_draining(brokers),
-        key=lambda one: (weight(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
+        key=lambda one: (_blake2(f"{one.broker_id}\n{topic}".encode()), one.broker_id),
         default=None,
     )
 
@@ -201,7 +191,7 @@ class Ownership:
         allowed = await self._placement.brokers_for(topic)
         others = tuple(one for one in allowed if one.broker_id not in without)
         serving = tuple(one for one in others if port in one.more_addresses)
-        return preferred(topic, serving or others, common_level(self._directory.all()))
+        return preferred(topic, serving or others)
 
     async def owner_alive(self, owner: Owner) -> BrokerRegistration | None:
         """Return the owner's registration, or None if that broker has stopped or registered anew.

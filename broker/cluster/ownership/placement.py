@@ -17,7 +17,6 @@ from typing import Final
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 from metadata.brokers import BrokerDirectory, BrokerRegistration, not_draining
-from metadata.levels import HAND_OFF, common_level
 from metadata.store import MetadataStore
 from metadata.tenants import NamespaceRepository
 from tenants.resolver import PolicyResolver
@@ -47,8 +46,6 @@ def eligible(namespace: str, rule: Rule, brokers: Brokers) -> Brokers:
 
     At least one broker is returned, unless `brokers` is empty.
     """
-    if common_level(brokers) < HAND_OFF:
-        return brokers  # an older broker would disagree, and send clients back
     brokers = not_draining(brokers)
     brokers = _matching(rule.primary, brokers) or _matching(rule.secondary, brokers) or brokers
     return _share(namespace, rule.group, brokers) if namespace in rule.group else brokers

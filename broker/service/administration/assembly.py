@@ -164,7 +164,6 @@ def administration_of(
         broker.peers,
         links.bulk_transport,
         clock,
-        broker.parts.site.level,
         broker.parts.events,
     )
     users = Users(
@@ -178,11 +177,11 @@ def administration_of(
     members = Members(store, broker.balancer)
     limits = AdministeredLimits(broker, store)
     permissions = Permissions(store)
-    patterns = PatternPermissions(store, broker.parts.site.level)
+    patterns = PatternPermissions(store)
     exchanges = Exchanges(broker.exchanges, catalog)
     queues = QueueLists(broker, store, routing, tenants)
-    labels = NamespaceLabels(store, broker.parts.site.level)
-    acls = Acls(store, broker.parts.site.level)
+    labels = NamespaceLabels(store)
+    acls = Acls(store)
     broker.exchanges.topic_stats = topics.topics.stats
     services = Services(
         broker=broker,
@@ -196,7 +195,7 @@ def administration_of(
         acls=acls,
         topic_stats=topics.topics.stats,
     )
-    policies = Policies(store, defaults=defaults, format_level=broker.parts.site.level)
+    policies = Policies(store, defaults=defaults)
     access, importer = Access(broker, store, peer), DefinitionsImporter(services)
     steps = Steps(
         here=here,
@@ -231,7 +230,7 @@ def administration_of(
         policies=policies,
         members=members,
         placement=Placement(topics, cluster, members, broker.ledgers),
-        events=EventListing(store, broker.parts.events),
+        events=EventListing(store),
         backlogs=BacklogListing(broker, routing, groups, queues),
         clusters=Clusters(store),
         failover=Failover(broker, tenants, users, topics.topics, sharing, links.bulk_transport),
@@ -244,7 +243,7 @@ def administration_of(
             broker.spawn,
         ),
         backups=Backups(broker, restores),
-        patterns=Patterns(store, broker.topic_subscriptions, clock),
+        patterns=Patterns(store, clock),
         search=search,
         trace=RoutedTrace(routing, catalog, search, broker.parts.leaders, clock),
         cluster=cluster,

@@ -1,7 +1,6 @@
 """The jobs of one bookie's repair, one turn at a time. The bookie is "a"."""
 
 import random
-from dataclasses import replace
 
 import pytest
 
@@ -14,7 +13,6 @@ from bookie.repair.rejoining import Rejoining
 from bookie.repair.scrubber import POSITION_NAME, Scrubber
 from bookie.repair.status import RepairStatus
 from ledger.repair.copying import RepairIncomplete
-from ledger.repair.roster import Roster
 from metadata.paths import LEDGERS
 from metadata.restorations import Restorations
 from metadata.unclaimed_ledgers import UnclaimedLedgers
@@ -46,13 +44,6 @@ async def in_limbo(bookie, parts):
     await states.enter_limbo("lost")
     await states.bound_limbo(await parts.records.allocate())
     return states, LimboRepair("a", states, parts, BackgroundWork(parts.clock))
-
-
-async def test_only_bookies_that_can_repair_are_elected(parts):
-    running = dict(parts.roster.now().running)
-    running["b"] = replace(running["b"], level=1)
-
-    assert {auditor_of(ledger_id, Roster(running)) for ledger_id in range(50)} == {"a", "c"}
 
 
 async def test_an_audit_removes_the_folder_of_deleted_ledgers(world, parts):

@@ -13,9 +13,8 @@ from broker.access.rules import CONSUME, LOOKUP, PRODUCE, STATS, Resource
 from broker.api.requests import NotPermitted, Principal
 from magnetar.admin.acl_values import Acl, AclFilter
 from magnetar.enums import AccessControlMode
-from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from metadata.embedded.store import EmbeddedStore
-from metadata.levels import ACLS
 from metadata.tenants import (
     Grant,
     NamespaceRecord,
@@ -65,7 +64,7 @@ async def session():
 
 @pytest.fixture
 async def acls(session):
-    await (made := AclAdministration(session, lambda: ACLS)).create(SALES, STORED)
+    await (made := AclAdministration(session)).create(SALES, STORED)
     return made
 
 
@@ -166,17 +165,15 @@ async def test_an_invalid_acl_stores_nothing(acls, wrong):
     assert await acls.list(SALES, AclFilter()) == tuple(sorted(STORED))
 
 
-async def test_acls_are_limited_and_wait_for_the_upgrade(session, acls):
+async def test_acls_are_limited(acls):
     for count, width in ((MAX_ACLS, 1), (1_200, 250)):
         with pytest.raises(InvalidArgument, match="the limits are"):
             await acls.create(SALES, [replace(SECRET, name=f"{x:{width}}") for x in range(count)])
-    with pytest.raises(NotSupported):
-        await AclAdministration(session, lambda: ACLS - 1).create(SALES, [SECRET])
 
 
 async def test_peers_share_each_acl_and_an_older_release_deletes_none(clusters, caplog):
     first, second, _ = clusters
-    here, there = (AclAdministration(one.session, lambda: ACLS) for one in (first, second))
+    here, there = (AclAdministration(one.session) for one in (first, second))
     await here.create("public/default", [SECRET])
     await there.create("public/default", [STORED[1]])
     await first.exchange(second)
@@ -190,13 +187,3 @@ async def test_peers_share_each_acl_and_an_older_release_deletes_none(clusters, 
 
     assert await here.list("public/default", AclFilter()) == (SECRET,)
     assert "ignores the ACLs" in caplog.text
-
-
-async def test_a_cluster_takes_the_acls_of_a_peer_only_after_its_upgrade(clusters):
-    first, second, _ = clusters
-    here, there = (AclAdministration(one.session, lambda: ACLS) for one in (first, second))
-    await here.create("public/default", [SECRET])
-    for second.level, taken in ((ACLS - 1, ()), (ACLS, (SECRET,))):
-        await first.exchange(second)
-        assert await there.list("public/default", AclFilter()) == taken
-        assert await here.list("public/default", AclFilter()) == (SECRET,)

@@ -9,10 +9,9 @@ from broker.access.rules import Resource
 from broker.api.requests import Principal
 from magnetar import ConsumerType
 from magnetar.admin.acl_values import Acl, PatternPermission
-from magnetar.errors import InvalidArgument, NotSupported, Unauthorized
+from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.runtime.clock import SystemClock
 from metadata.embedded.store import EmbeddedStore
-from metadata.levels import LEVEL, PATTERN_PERMISSIONS
 from tenants.administration import TenantAdministration
 from tenants.pattern_permissions import MAX_PERMISSIONS, PatternAdministration, matches, merged
 from tenants.shared_settings import SharedSettings
@@ -109,21 +108,19 @@ async def test_patterns_hold_on_every_port_until_they_are_denied_or_removed(made
             assert await (await http.get(url)).json() == {}
 
 
-async def test_a_peer_cluster_follows_each_change_and_an_upgrade_refuses_one():
+async def test_a_peer_cluster_follows_each_change():
     stores = [EmbeddedStore.open(None), EmbeddedStore.open(None)]
     sessions = [one.open_session() for one in stores]
     for session in sessions:
         await TenantAdministration(session).create_tenant("shop")
         await TenantAdministration(session).create_namespace("shop", "sales")
-    east, west = (PatternAdministration(one, lambda: LEVEL) for one in sessions)
-    sender, receiver = (SharedSettings(one, SystemClock(), lambda: LEVEL) for one in sessions)
+    east, west = (PatternAdministration(one) for one in sessions)
+    sender, receiver = (SharedSettings(one, SystemClock()) for one in sessions)
 
     async def shared():
         await receiver.merge("west", SALES, await sender.merge("east", SALES))
         return await west.list(SALES)
 
-    with pytest.raises(NotSupported):
-        await PatternAdministration(sessions[0], lambda: PATTERN_PERMISSIONS - 1).set(SALES, CLERK)
     for permission in (CLERK, PatternPermission("clerk")):
         await east.set(SALES, permission)
         assert await shared() == (permission,)

@@ -1,7 +1,5 @@
 """`fsck --repair` deletes only ledgers that can no longer be needed (R21)."""
 
-from dataclasses import replace
-
 import pytest
 
 from ledger.quorum import Quorums
@@ -39,13 +37,9 @@ async def test_repair_deletes_an_empty_orphan_and_keeps_even_one_unconfirmed_ent
     assert (report.deleted_orphans, report.ledgers, report.findings) == (1, 0, [])
 
 
-@pytest.mark.parametrize("first_release", [False, True])
-async def test_a_ledger_stays_writable_while_its_creator_lives(world, first_release):
+async def test_a_ledger_stays_writable_while_its_creator_lives(world):
     writer = await world.store.create(Quorums())
-    if first_release:
-        await world.ledgers.update(replace(writer.metadata, creator_session=""), 0)
-    broker = replace(BROKER, level=1) if first_release else BROKER
-    await BrokerRepository(world.session).register(broker)
+    await BrokerRepository(world.session).register(BROKER)
 
     [finding] = (await fsck(world.parts, repair=True, discard=True)).findings
 

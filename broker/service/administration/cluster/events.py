@@ -9,9 +9,8 @@ from broker.service.administration.operation import reads
 from broker.service.administration.paging import Columns
 from magnetar.admin.event_values import ClusterEvent, EventList
 from magnetar.admin.pages import PageRequest
-from magnetar.errors import NotFound, NotSupported
+from magnetar.errors import NotFound
 from metadata import paths
-from metadata.event_recorder import EventRecorder
 from metadata.events import decode_history, describe, identity_of
 from metadata.store import MetadataStore
 
@@ -30,20 +29,14 @@ COLUMNS: Final = Columns[ClusterEvent](
 class EventListing:
     """Events name the topics of all tenants, so only superusers may list them."""
 
-    def __init__(self, store: MetadataStore, recorder: EventRecorder) -> None:
+    def __init__(self, store: MetadataStore) -> None:
         self._store = store
-        self._recorder = recorder
 
     @reads("cluster.state")
     async def list(self, page: PageRequest) -> EventList:
         try:
             stored = decode_history((await self._store.get(paths.EVENTS)).value).events
         except NotFound:
-            if not self._recorder.may_create():
-                raise NotSupported(
-                    "the history of events begins ten minutes after all brokers were upgraded from"
-                    " release 0.4; until then, see the logs of the upgraded servers"
-                ) from None
             stored = []
         events = [replace(event, text=describe(event)) for event in stored]
         return EventList(*COLUMNS.page_of(events, replace(page, sort=page.sort or NEWEST_FIRST)))

@@ -80,13 +80,9 @@ class PartitionedOperations:
         """The kinds of operation that do more than call `apply` once at each partition."""
 
     async def topic(self, topic: str) -> PartitionedTopicRecord | None:
-        """Return the metadata record of a partitioned topic, or None if `topic` is not one.
-
-        The result is also None while any broker runs release 0.2, because that release cannot
-        change all partitions at once. The caller must then change each partition separately.
-        """
+        """Return the metadata record of a partitioned topic, or None if `topic` is not one."""
         name = TopicName.parse(topic)
-        if not name.persistent or name.partition >= 0 or not self._subscriptions.supported:
+        if not name.persistent or name.partition >= 0:
             return None
         return await self._subscriptions.base_of(name)
 

@@ -201,7 +201,7 @@ async def _plan_namespace(draft: Draft) -> None:
 
 async def _plan_properties(draft: Draft, *, exists: bool) -> None:
     services = draft.services
-    labels = LabelAdministration(services.store, services.broker.format_level)
+    labels = LabelAdministration(services.store)
     with draft.checking(*draft.path, "properties") as path:
         stored = await labels.properties(draft.name) if exists else {}
         changes, shown = property_edit(stored, draft.wanted, "namespace")

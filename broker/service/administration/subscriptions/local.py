@@ -47,7 +47,7 @@ from magnetar.errors import (
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
-from tenants.properties import changed_properties, check_changeable
+from tenants.properties import changed_properties
 
 
 class Selection(NamedTuple):
@@ -199,7 +199,6 @@ class LocalSubscriptions:
     async def replace_properties(
         self, topic: str, subscription: str, properties: Mapping[str, str]
     ) -> None:
-        check_changeable(self._broker.format_level())
         checked = changed_properties((), properties, "subscription")
         owner, selected = await self._select(topic, subscription, "")
         for member in selected:

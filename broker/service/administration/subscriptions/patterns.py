@@ -5,10 +5,9 @@ A pattern subscription consumes all topics whose names match a pattern.
 
 from __future__ import annotations
 
-from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
 from broker.service.administration.operation import changes
 from broker.service.administration.topics.listing import split_namespace
-from magnetar.errors import NotFound, NotSupported, ResourceNotFound
+from magnetar.errors import NotFound, ResourceNotFound
 from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.store import MetadataStore
@@ -19,25 +18,17 @@ from metadata.tenants import NamespaceRepository
 class Patterns:
     """Stores the start times of pattern subscriptions, which consume topics by name pattern."""
 
-    def __init__(
-        self, store: MetadataStore, subscriptions: TopicSubscriptions, clock: Clock
-    ) -> None:
+    def __init__(self, store: MetadataStore, clock: Clock) -> None:
         self._namespaces = NamespaceRepository(store)
         self._records = PatternSubscriptions(store)
-        self._subscriptions = subscriptions
         self._clock = clock
 
     @changes("subscriptions.create")
     async def subscribe(self, namespace: str, pattern: str, subscription: str, member: str) -> int:
         """Store a pattern subscription if it is new, and return its start time in ms.
 
-        Raises ResourceNotFound or NotSupported.
+        Raises ResourceNotFound.
         """
-        if not self._subscriptions.supported:
-            raise NotSupported(
-                "cannot store pattern subscriptions: a broker of release 0.2 is running, or"
-                " stopped only minutes ago"
-            )
         tenant, local = split_namespace(namespace)
         try:
             await self._namespaces.get(tenant, local)

@@ -26,7 +26,7 @@ from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Subscr
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
 from metadata.operations import OperationKind
-from tenants.properties import changed_properties, check_changeable
+from tenants.properties import changed_properties
 
 
 class Subscriptions:
@@ -69,7 +69,6 @@ class Subscriptions:
     ) -> None:
         """Create a subscription with its settings, or nothing."""
         if properties:
-            check_changeable(self._routing.format_level())
             changed_properties((), properties, "subscription")
         if replicated:
             await require(self.replicate, Resource.named(topic=topic, subscription=subscription))

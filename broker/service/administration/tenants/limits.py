@@ -23,7 +23,7 @@ class AdministeredLimits:
 
     def __init__(self, broker: Broker, store: MetadataStore) -> None:
         self._broker = broker
-        self._stored = TenantLimitAdministration(store, broker.format_level)
+        self._stored = TenantLimitAdministration(store)
         self._users = UserRepository(store)
 
     @reads("tenants.get")

@@ -18,7 +18,7 @@ from magnetar.admin.exchange_values import QueueDefaults
 from magnetar.admin.values import NamespaceInfo, Permission
 from magnetar.errors import ResourceExists, ResourceNotFound
 from tenants.labels import Labels
-from tenants.properties import changed_properties, check_changeable
+from tenants.properties import changed_properties
 
 
 class NamespaceCreation:
@@ -57,7 +57,6 @@ class NamespaceCreation:
             await self._permissions.check_holders(tenant, (one.role for one in grants))
         if properties := dict(changed_properties((), properties or {}, "namespace")):
             await require(NamespaceLabels.set_properties, resource)
-            check_changeable(self._broker.format_level())
         created = await self._tenants.create_namespace(tenant, name, policies)
         if grants:
             await self._permissions.grant_all(namespace, grants)

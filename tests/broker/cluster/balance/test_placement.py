@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import zlib
 from collections import Counter
-from dataclasses import replace
 
 import pytest
 
@@ -12,8 +10,7 @@ from broker.cluster.ownership.ownership import preferred
 from broker.cluster.ownership.placement import Brokers, Rule, eligible
 from magnetar.ids import BrokerId
 from magnetar.runtime.network import Address
-from metadata.brokers import BrokerRegistration, leader_of
-from metadata.levels import HAND_OFF, REPLICATION
+from metadata.brokers import BrokerRegistration
 
 
 def brokers(names: str, draining: str = "") -> Brokers:
@@ -57,13 +54,6 @@ def test_an_anti_affinity_group_shares_only_when_brokers_are_too_few(
     assert sorted(Counter(one for share in shares for one in share).values()) == members_per_broker
 
 
-def test_beside_an_older_broker_all_hash_as_it_does_and_it_never_leads() -> None:
-    old, *others = brokers("a b c", draining="b")
-    mixed = (replace(old, level=HAND_OFF - 1), *others)
-    assert eligible("t/n", Rule("c"), mixed) == mixed
-    assert leader_of(mixed) is mixed[2]
-
-
 PARTITIONS = [f"persistent://public/default/orders-partition-{number}" for number in range(1_000)]
 
 
@@ -80,12 +70,3 @@ def test_the_choice_of_a_broker_is_the_same_in_later_releases() -> None:
     chosen = (preferred(name, brokers("a b c")).broker_id for name in PARTITIONS[:20])
 
     assert "".join(chosen) == "bbcbbcaaccccacbbbcab"
-
-
-def test_beside_a_broker_of_release_0_2_all_use_its_hash_even_if_it_gets_no_topics() -> None:
-    *new, old = brokers("a b c old", draining="old")
-    mixed = (*new, replace(old, level=REPLICATION))
-
-    for name in PARTITIONS[:20]:
-        expected = max(new, key=lambda one: zlib.crc32(f"{one.broker_id}\n{name}".encode()))
-        assert preferred(name, mixed) == preferred(name, tuple(new), REPLICATION) == expected

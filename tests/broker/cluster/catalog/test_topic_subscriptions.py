@@ -6,7 +6,6 @@ import asyncio
 
 import pytest
 
-from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
 from broker.service.administration.partitions.local_operations import LocalOperations
 from magnetar import Client, ConsumerType, DeadLetterPolicy, InitialPosition
 from magnetar.errors import (
@@ -49,13 +48,6 @@ def held_back(monkeypatch):
 
     monkeypatch.setattr(ConsumerLink, "_reconnect", later)
     return held
-
-
-@pytest.fixture
-def older_brokers(monkeypatch):
-    """Until its `undo`, brokers behave as beside one of release 0.2."""
-    monkeypatch.setattr(TopicSubscriptions, "supported", False)
-    return monkeypatch
 
 
 @pytest.fixture
@@ -111,18 +103,18 @@ async def test_growth_covers_a_subscription_that_was_made_partition_by_partition
         assert await here.admin.subscriptions.list(f"{TOPIC}-partition-2") == ("s",)
 
 
-async def test_a_topic_that_grew_under_the_last_release_owes_its_new_partitions(older_brokers):
+async def test_a_subscription_without_a_record_gets_the_partitions_added_since(monkeypatch):
     async with site(2) as here:
+        for node in here.nodes:  # release 0.2 stored subscriptions only in the partitions
+            monkeypatch.setattr(node.broker.topic_subscriptions, "subscribe", None)
         await here.send(10, prefix="before")
         await asyncio.sleep(0.002)  # times are in milliseconds
         await (
             await here.client.subscribe(TOPIC, "s", initial_position=InitialPosition.Latest)
         ).close()
-        with pytest.raises(ResourceInUse, match="would miss the new partitions"):
-            await here.admin.topics.grow(TOPIC, 5)
         await here.nodes[0].broker.catalog.grow_topic(TopicName.parse(TOPIC), 5)
         sent = await here.send(30)
-        older_brokers.undo()
+        monkeypatch.undo()
 
         consumer = await here.client.subscribe(TOPIC, "s", initial_position=InitialPosition.Latest)
         assert await take(consumer, 30) == sent
@@ -245,9 +237,7 @@ async def test_a_forced_deletion_makes_no_dead_letters_of_prefetched_messages(pa
 # --- refusals
 
 
-@pytest.mark.parametrize("upgrading", [False, True])
-async def test_a_refused_deletion_keeps_the_whole_backlog(upgrading, monkeypatch):
-    monkeypatch.setattr(TopicSubscriptions, "supported", not upgrading)
+async def test_a_refused_deletion_keeps_the_whole_backlog():
     async with site(4) as here:
         await here.admin.subscriptions.create(TOPIC, "s")
         await here.send(40)
@@ -290,9 +280,7 @@ async def test_an_unsubscribe_that_one_topic_refuses_keeps_the_backlog_of_the_ot
         assert not await here.admin.subscriptions.list(TOPIC)
 
 
-@pytest.mark.parametrize("upgrading", [False, True])
-async def test_a_refused_termination_ends_no_partition(upgrading, monkeypatch):
-    monkeypatch.setattr(TopicSubscriptions, "supported", not upgrading)
+async def test_a_refused_termination_ends_no_partition():
     async with site(4) as here:
         await here.send(1, deliver_after=3600)
 

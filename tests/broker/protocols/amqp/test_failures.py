@@ -20,7 +20,6 @@ from broker.topic.subscribing import Subscribing
 from magnetar import Client, ConsumerType
 from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import ConnectionFailed, ConsumerBusy, ProducerBusy, ResourceInUse
-from metadata.levels import LEVEL
 from tests.broker.protocols.amqp.brokers import NAMESPACE, cluster, raw, short_leases
 from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.broker.protocols.amqp.sink import BODIES, Sink
@@ -340,7 +339,7 @@ async def test_a_deleted_temporary_queue_leaves_no_entries_and_reports_no_loss(c
 async def test_a_temporary_queue_stays_when_a_broker_joins_and_refuses_if_it_cannot_spill(
     cluster, monkeypatch
 ):
-    monkeypatch.setattr("ledger.spill_store.SPILLED_LEDGERS", LEVEL + 1)
+    monkeypatch.setattr("ledger.spill_store.MAX_LEDGERS", 0)
     raw = await cluster.client(await cluster.add(limits=BrokerLimits(memory_topic_bytes=1 << 20)))
     queues = [await raw.declare("", exclusive=True) for _ in range(6)]
     for queue in queues:

@@ -5,13 +5,11 @@ import pytest
 from broker.protocols.kafka.apis import PRODUCE, SIZE
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import records, topics
-from broker.settings import BrokerLimits, KafkaLimits
-from metadata.levels import GONE_S, LARGE_MESSAGES
-from tenants.policies import MAX_MESSAGE_SIZE_BYTES, MIB, OLD_MAX_MESSAGE_SIZE_BYTES
+from broker.settings import KafkaLimits
+from tenants.policies import MIB
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka import wire
-from tests.support.waiting import eventually
 
 MAX_BYTES = "max.message.bytes"
 TOPIC_RESOURCE = 2
@@ -25,23 +23,13 @@ async def reported_limit(raw) -> int:
 
 
 @pytest.mark.extended
-async def test_the_limit_in_force_is_reported_and_rises_after_an_upgrade(made):
-    limits, value = BrokerLimits(maintenance_interval_s=0.1), bytes(20 * MIB)
-    async with (
-        made.broker("b1", limits=limits, **KAFKA) as node,
-        connected(node.kafka_address) as raw,
-    ):
-        node.broker.parts.level.hold(LARGE_MESSAGES - 1, 0)
+async def test_the_limit_is_reported_and_a_batch_of_that_size_is_stored(made):
+    value = bytes(20 * MIB)
+    async with made.broker("b1", **KAFKA) as node, connected(node.kafka_address) as raw:
         created = await raw.create("t", configs={MAX_BYTES: str(10**9)})
         assert (MAX_BYTES, str(await reported_limit(raw))) in [
             (one.name, one.value) for one in created.configs
         ]
-        assert (await raw.produce("t", wire.batch(value))).error == Code.MESSAGE_TOO_LARGE
-        assert 7 * MIB < await reported_limit(raw) <= OLD_MAX_MESSAGE_SIZE_BYTES
-        topic = node.broker.registry.get("persistent://public/default/t-partition-0")
-
-        node.broker.parts.level.hold(LARGE_MESSAGES - 1, GONE_S)
-        await eventually(lambda: topic.policies.max_message_size_bytes == MAX_MESSAGE_SIZE_BYTES)
 
         limit = await reported_limit(raw)
         largest = bytes(limit - (len(wire.batch(value)) - len(value)))

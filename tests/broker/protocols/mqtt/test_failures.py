@@ -315,13 +315,6 @@ async def test_without_access_control_pages_of_other_hosts_are_refused(cluster, 
     assert (await raw.reader.readline()).startswith(b"HTTP/1.1 %d" % status)
 
 
-async def test_sessions_wait_until_every_broker_can_read_them(cluster, monkeypatch):
-    monkeypatch.setattr("broker.cluster.links.server.QUEUES", 1_000)
-
-    with pytest.raises(Closed, match="all brokers were upgraded"):
-        await cluster.client()
-
-
 @pytest.mark.extended
 async def test_damaged_packets_harm_no_other_client():
     await fuzz(range(60))

@@ -26,7 +26,7 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import SystemClock
-from metadata.levels import ACCESS_KEYS
+from metadata.levels import LEVEL
 from metadata.users import UserRepository
 from server.tools.metadata_transfer import _read_all
 from tenants.secret_cipher import SecretCipher
@@ -177,12 +177,8 @@ async def test_a_secret_needs_its_key_and_its_record(made, file):
         with pytest.raises(NotSupported, match="altered"):
             cipher.decrypt(*moved)
     file.write_text("short")
-    for level, path, problem in [
-        (ACCESS_KEYS - 1, "", "upgrade"),
-        (ACCESS_KEYS, "", "need --secrets-key"),
-        (ACCESS_KEYS, str(file), "line 1 of"),
-    ]:
-        users = UserAdministration(session, lambda level=level: level, cipher=SecretCipher(path))
+    for path, problem in [("", "need --secrets-key"), (str(file), "line 1 of")]:
+        users = UserAdministration(session, lambda: LEVEL, cipher=SecretCipher(path))
         with pytest.raises(NotSupported, match=problem):
             await users.create_access_key("shop", "app")
 

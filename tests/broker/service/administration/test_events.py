@@ -15,13 +15,10 @@ from ledger.backup.mirror import Mirror
 from ledger.repair.limits import RepairLimits
 from magnetar.admin.pages import PageRequest
 from magnetar.cli.app import app
-from magnetar.errors import NotOwner, NotSupported, Unauthorized
-from magnetar.runtime.network import Address
+from magnetar.errors import NotOwner, Unauthorized
 from metadata import paths
-from metadata.brokers import BrokerRegistration, BrokerRepository
 from metadata.event_recorder import EventRecorder
 from metadata.ledgers import LedgerRepository
-from metadata.levels import EVENTS
 from tenants.policies import TopicPolicies
 from tests.bookie.memory_disk import MemoryDisk
 from tests.broker.access.guarded import bearer, client, get, prepare
@@ -187,17 +184,3 @@ async def test_only_a_superuser_reads_the_history(tmp_path):
                 await boss.admin.events.list()
         assert (await get(node, "/admin/v2/events", bearer("boss")))[0] == 403
         assert (await get(node, "/admin/v2/events", bearer("root")))[0] == 200
-
-
-async def test_no_history_begins_beside_an_older_broker():
-    async with InProcessCluster() as cluster:
-        address = Address("127.0.0.1", cluster.bookies["k1"].address.port)
-        old = BrokerRegistration("old", "5f3a", address, level=EVENTS - 1)
-        await BrokerRepository(cluster.sessions["k1"]).register(old)
-        node = await cluster.start_broker("b1")
-
-        assert not await node.broker.parts.events.write()
-        async with client(node) as sdk:
-            with pytest.raises(NotSupported, match="upgraded"):
-                await sdk.admin.events.list()
-        await cluster.kill("b1")

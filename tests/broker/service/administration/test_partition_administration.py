@@ -9,7 +9,6 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from broker.api.requests import LookupResult, NotServing, Principal
-from broker.cluster.catalog.topic_subscriptions import TopicSubscriptions
 from broker.service.administration.operations import AdministrationApi
 from broker.settings import BrokerLimits
 from magnetar.admin.topic_values import TopicSummary
@@ -19,7 +18,6 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     OperationTimeout,
-    ResourceExists,
     ResourceInUse,
     SubscriptionNotFound,
     TopicNotFound,
@@ -145,31 +143,6 @@ async def test_partitions_beyond_the_last_do_not_exist() -> None:
                 await admin.topics.stats(name)
 
 
-async def test_during_an_upgrade_an_error_reports_how_far_the_call_came(monkeypatch) -> None:
-    monkeypatch.setattr(TopicSubscriptions, "supported", False)
-    async with two_brokers() as (nodes, admin):
-        topic = nodes[0].broker.registry.get(PARTITIONS[0])
-        assert topic is not None
-
-        async def silent(*_: object) -> None:
-            raise OperationTimeout("no answer")
-
-        create, topic.subscribing.create = (  # type: ignore[method-assign]
-            topic.subscribing.create,
-            silent,
-        )
-
-        with pytest.raises(OperationTimeout, match="2 of 3 partitions were done"):
-            await admin.subscriptions.create(TOPIC, "s")
-
-        assert await admin.subscriptions.list(PARTITIONS[0]) == ()
-        topic.subscribing.create = create  # type: ignore[method-assign]
-        await admin.subscriptions.create(TOPIC, "s")  # what was missing
-        assert await admin.subscriptions.list(PARTITIONS[0]) == ("s",)
-        with pytest.raises(ResourceExists):
-            await admin.subscriptions.create(TOPIC, "s")
-
-
 async def test_backlogs_of_all_partitions_are_given_up() -> None:
     async with two_brokers() as (_, admin):
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
@@ -287,8 +260,7 @@ async def test_a_topic_that_is_being_deleted_does_not_grow() -> None:
             await admin.topics.grow(TOPIC, 5)
 
 
-async def test_what_is_done_in_part_is_not_reported_as_not_done(monkeypatch) -> None:
-    monkeypatch.setattr(TopicSubscriptions, "supported", False)  # as during an upgrade
+async def test_what_is_done_in_part_is_not_reported_as_not_done() -> None:
     async with two_brokers() as (nodes, admin):
         await admin.subscriptions.create(TOPIC, "s", EARLIEST)
         lookup = nodes[1].broker.lookup
@@ -303,6 +275,6 @@ async def test_what_is_done_in_part_is_not_reported_as_not_done(monkeypatch) -> 
         nodes[1].broker.lookup = stops  # type: ignore[assignment, method-assign]
 
         with pytest.raises(ConnectionFailed, match="2 of 3 partitions were done") as told:
-            await admin.subscriptions.skip(TOPIC, "s", 1)
+            await admin.topics.unload(TOPIC)
 
         assert type(told.value) is ConnectionFailed  # any other and the client asks elsewhere

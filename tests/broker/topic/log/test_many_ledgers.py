@@ -5,21 +5,17 @@ from __future__ import annotations
 import pytest
 
 from broker.cluster.catalog.topic_deletion import TopicDeletion
-from broker.cluster.ownership.ownership import preferred
 from broker.settings import BrokerLimits
 from ledger.position import Position
 from magnetar.errors import LedgerNotFound, NotFound
-from magnetar.ids import BrokerId, EntryId, LedgerId
-from magnetar.runtime.network import Address
+from magnetar.ids import EntryId, LedgerId
 from metadata import paths
-from metadata.brokers import BrokerRegistration, BrokerRepository
-from metadata.levels import FIRST_LEVEL, LEVEL
+from metadata.levels import LEVEL
 from metadata.store import MAX_VALUE_BYTES, child_names
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, encode_topic
 from tests.broker.world import TOPIC, Publisher, World, world
 from tests.ledger.cluster import append
-from tests.support.waiting import eventually
 
 MAX_RECORD_BYTES = 100_000
 NOW_MS = 1_700_000_000_000
@@ -97,7 +93,7 @@ async def test_a_record_that_an_earlier_release_let_grow_shrinks_when_it_is_take
         ground = made.ground
         await ground.topics.create(lived_long(5_000))
         assert await record_bytes(made) > 2 * MAX_RECORD_BYTES
-        ground.topics = TopicRepository(ground.session, lambda: LEVEL)
+        ground.topics = TopicRepository(ground.session)
 
         log, _ = await ground.open_log()
 
@@ -106,19 +102,10 @@ async def test_a_record_that_an_earlier_release_let_grow_shrinks_when_it_is_take
         await log.close()
 
 
-@pytest.mark.parametrize("level", [FIRST_LEVEL, LEVEL])
-async def test_a_broker_writes_pages_once_all_brokers_read_them(level: int) -> None:
+async def test_a_broker_writes_pages() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits(topic_page_ledgers=1))
-        await BrokerRepository(node.session).register(
-            BrokerRegistration(BrokerId("other"), "1", Address("127.0.0.1", 1), level=level)
-        )
-        await eventually(lambda: len(node.broker.directory.all()) == 2)
-        name = next(
-            name
-            for name in (f"persistent://public/default/t{n}" for n in range(100))
-            if preferred(name, node.broker.directory.all()).broker_id == "b1"
-        )
+        name = "persistent://public/default/t"
         publisher = await Publisher.open(node, "p", topic=name)
         for number in range(4):
             await publisher.publish(b"%d" % number)
@@ -126,5 +113,5 @@ async def test_a_broker_writes_pages_once_all_brokers_read_them(level: int) -> N
 
         record = await made.ground.topics.peek(name)
 
-        assert bool(record.pages) == (level == LEVEL)
+        assert record.pages
         assert len((await made.ground.topics.get(name))[0].ledgers) == 4

@@ -15,7 +15,6 @@ from broker.topic.topic import Topic
 from magnetar import Client, Message, MessageId
 from magnetar.admin.topic_values import ReplicationStats
 from magnetar.runtime.clock import SystemClock
-from metadata.levels import LEVEL
 from tenants.policies import PolicyValue
 from tenants.shared_settings import SharedSettings
 from tests.support.cluster import InProcessCluster
@@ -147,8 +146,6 @@ async def clusters(
             await one.set(**{"replication_clusters": ",".join(names), **policies})
             # Stamped now, or a round could date these policies after a change that the test makes.
             session = one.machine.store.open_session()
-            await SharedSettings(session, SystemClock(), lambda: LEVEL).merge(
-                one.name, "public/default"
-            )
+            await SharedSettings(session, SystemClock()).merge(one.name, "public/default")
             await session.close()
         yield made

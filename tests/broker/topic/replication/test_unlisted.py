@@ -15,7 +15,6 @@ from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import SystemClock
 from metadata.cached import CachedStore
-from metadata.levels import LEVEL
 from serverlib.runtime.tls import TlsSettings
 from tests.broker.peers.sites import sites
 from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
@@ -31,9 +30,7 @@ async def share(*everyone: Cluster, namespace: str = NAMESPACE) -> None:
         peers, session = one.node.broker.peers, one.machine.store.open_session()
         links = PeerLinks(peers, SystemClock(), Random(1), TlsSettings())
         try:
-            sharing = Sharing(
-                session, CachedStore(session), peers, links.transport, SystemClock(), lambda: LEVEL
-            )
+            sharing = Sharing(session, CachedStore(session), peers, links.transport, SystemClock())
             await sharing.share(other.name, *namespace.split("/"))
         finally:
             await links.close()
