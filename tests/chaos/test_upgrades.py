@@ -1,4 +1,4 @@
-"""A cluster of an earlier release is upgraded under load, goes back, and is upgraded for good."""
+"""A cluster under load is upgraded: from the previous release live, from older ones by a stop."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 from random import Random
@@ -20,6 +21,7 @@ from magnetar.errors import NotSupported
 from server.local.commands import tree_environment
 from server.local.ports import LOOPBACK
 from server.local.process_cluster import ProcessCluster
+from server.local.processes import stop
 from tests.broker.access.guarded import KEY, SECRET
 from tests.chaos.long_run import older_client
 from tests.chaos.long_run.tellers import Tellers
@@ -33,19 +35,30 @@ from tests.zookeeper_server import running_zookeeper
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 ROOT, *TOKENS = (KEY.sign({"sub": role}) for role in ("root", "writer", "reader"))
+PREVIOUS = "0.6.0"
 SHORT_WAIT = "import metadata.levels; metadata.levels.GONE_S = 15.0"
 """Shortens the ten minutes after which a cluster writes the new formats."""
 
 
+def client_of(cluster: ProcessCluster, role: str, token: str) -> dict:
+    """Return the arguments of `Popen` for a client with the SDK of the cluster's environment."""
+    return {
+        "args": [sys.executable, older_client.__file__, cluster.service_url, TOPIC, role],
+        "env": {**os.environ, **cluster.environment, "MAGNETAR_TOKEN": token},
+    }
+
+
 class OlderSdk(Family):
+    exit_error = AssertionError
+
     def open(self) -> None:
         self._writing = self._start("write", self.writer)
         self._reading = self._start("read", self.reader)
 
     def _start(self, role: str, token: str) -> subprocess.Popen:
         child = subprocess.Popen(
-            [sys.executable, older_client.__file__, self.cluster.service_url, TOPIC, role],
-            env={**os.environ, **self.cluster.environment, "MAGNETAR_TOKEN": token},
+            **client_of(self.cluster, role, token),
+            bufsize=0,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
         )
@@ -56,9 +69,8 @@ class OlderSdk(Family):
 
     def _ask(self, child: subprocess.Popen, request: bytes) -> bytes:
         child.stdin.write(request + b"\n")
-        child.stdin.flush()
-        line = child.stdout.readline()
-        assert line, "the older client has exited"
+        if not (line := child.stdout.readline()):
+            raise self.exit_error("the older client has exited")
         return line.removesuffix(b"\n")
 
     def write(self, payload: bytes) -> None:
@@ -66,6 +78,17 @@ class OlderSdk(Family):
 
     def read(self) -> list[bytes]:
         return [payload] if (payload := self._ask(self._reading, b"")) else []
+
+
+class ReplacedSdk(OlderSdk):
+    """Clients that are killed for the upgrade, and opened again with the new SDK."""
+
+    stores_once = False
+    exit_error = ConnectionError
+
+    def kill(self) -> None:
+        self._writing.kill()
+        self._reading.kill()
 
 
 def version_of(cluster: ProcessCluster, name: str) -> str:
@@ -79,72 +102,126 @@ def with_short_wait(folder: Path) -> dict[str, str]:
     return {"PYTHONPATH": f"{folder}:{tree_environment()['PYTHONPATH']}"}
 
 
-@pytest.mark.parametrize("release", ["0.6.0", "0.5.0", "0.4.0", "0.3.0", "0.2.0"])
-def test_clients_continue_through_an_upgrade_and_the_way_back(
-    tmp_path, caplog, monkeypatch, release
-):
+@pytest.fixture
+def stack(caplog):
     caplog.set_level(logging.CRITICAL, "pika")
-    monkeypatch.setenv("MAGNETAR_TOKEN", ROOT)
-    random = Random(int(os.environ.get("SEED", "1")))
-    older, has_protocols = unpack(release, tmp_path / "release"), release != "0.2.0"
-    with ExitStack() as stack:
-        zookeeper = stack.enter_context(running_zookeeper(tmp_path / "zookeeper", (LOGIN,)))
-        cluster = ProcessCluster(
-            tmp_path / "cluster",
-            metadata_url=f"zk://{zookeeper.address}/a",
-            environment={**older, **login_variables(tmp_path), "CLUSTER_KEY": SECRET},
-            broker_options=ACCESS,
-            **(ALL_PORTS if has_protocols else {}),
-        )
-        stack.enter_context(cluster)
-        client = sync.Client(cluster.service_url, authentication=AuthenticationToken(ROOT))
-        admin = stack.enter_context(client).admin
-        admin.topics.create(TOPIC)
-        admin.policies.set({"retention_minutes": -1}, topic=TOPIC)
-        for role, action in (("writer", "produce"), ("reader", "consume")):
-            admin.permissions.grant(role, [action], namespace="public/default")
-        families = (OlderSdk, *(FAMILIES if has_protocols else [Sdk]))
-        traffic = Traffic([one(cluster, stack, *TOKENS) for one in families], stack)
-        workloads = [traffic]
-        if has_protocols:
-            workloads.append(Tellers(cluster.service_url, ROOT, tmp_path, stack))
+    with ExitStack() as made:
+        yield made
 
-        def wait_for_progress() -> None:
-            for one in workloads:
-                one.wait_for_progress()
 
-        def replace_each(environment: dict[str, str], version: str) -> None:
-            cluster.environment |= environment
-            for name in random.sample([*cluster.children], len(cluster.children)):
-                cluster.restart(name)
-                assert version_of(cluster, name).startswith(version)  # 0.3.0 says 0.3.0.dev0
-                wait_for_progress()
+def cluster_of(release: dict[str, str], folder: Path, stack: ExitStack, **more) -> ProcessCluster:
+    zookeeper = stack.enter_context(running_zookeeper(folder / "zookeeper", (LOGIN,)))
+    cluster = ProcessCluster(
+        folder / "cluster",
+        metadata_url=f"zk://{zookeeper.address}/a",
+        environment={**release, **login_variables(folder), "CLUSTER_KEY": SECRET},
+        broker_options=ACCESS,
+        **more,
+    )
+    return stack.enter_context(cluster)
 
-        def has_old_formats() -> bool:
-            try:
-                admin.policies.set({"compaction_min_lag_ms": 1}, topic=TOPIC)
-            except NotSupported:
-                return True
-            return False
 
-        wait_for_progress()
-        replace_each(tree_environment(), magnetar.__version__)
-        if release < "0.4.0":  # later ones have this policy; going back shows that the formats wait
-            assert has_old_formats()
-        replace_each(older, release)
-        replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)
-        until_no_problem(has_old_formats)
-        for name in cluster.broker_names:  # each recovers the topics in the new formats
-            cluster.kill(name)
-            wait_for_progress()
-            cluster.start_again(name)
+def superuser_of(cluster: ProcessCluster) -> sync.Client:
+    return sync.Client(cluster.service_url, authentication=AuthenticationToken(ROOT))
 
-        for one in workloads:
-            one.finish()
-        print(f"from {release}: {traffic.summary()}")
+
+def check_storage(cluster: ProcessCluster, traffic: Traffic, folder: Path) -> None:
+    print(traffic.summary())
+    with superuser_of(cluster) as client:
         reader, stored = client.create_reader(TOPIC, magnetar.InitialPosition.Earliest), []
         while reader.has_message_available():
             stored.append(reader.read_next().data)
-        traffic.check_stored(stored)
-        login = f"--metadata-credentials={login_file(tmp_path)}"
-        print(succeed("fsck", "--metadata", cluster.metadata_url, login))
+    traffic.check_stored(stored)
+    login = f"--metadata-credentials={login_file(folder)}"
+    print(succeed("fsck", "--metadata", cluster.metadata_url, login))
+
+
+def test_clients_continue_through_an_upgrade_and_the_way_back(tmp_path, stack, monkeypatch):
+    monkeypatch.setenv("MAGNETAR_TOKEN", ROOT)
+    random = Random(int(os.environ.get("SEED", "1")))
+    older = unpack(PREVIOUS, tmp_path / "release")
+    cluster = cluster_of(older, tmp_path, stack, **ALL_PORTS)
+    subprocess.run(**client_of(cluster, "prepare", ROOT), check=True)
+    admin = stack.enter_context(superuser_of(cluster)).admin
+    admin.users.create("twin", "a long password", tenant="")
+    traffic = Traffic([one(cluster, stack, *TOKENS) for one in (OlderSdk, *FAMILIES)], stack)
+    workloads = [traffic, Tellers(cluster.service_url, ROOT, tmp_path, stack)]
+
+    def wait_for_progress() -> None:
+        for one in workloads:
+            one.wait_for_progress()
+
+    def replace_each(environment: dict[str, str], version: str) -> None:
+        cluster.environment |= environment
+        for name in random.sample([*cluster.children], len(cluster.children)):
+            cluster.restart(name)
+            assert version_of(cluster, name).startswith(version)
+            wait_for_progress()
+
+    def has_old_formats() -> bool:
+        try:
+            admin.users.create("twin", "a long password", tenant="public")
+        except NotSupported:
+            return True
+        return False
+
+    wait_for_progress()
+    replace_each(tree_environment(), magnetar.__version__)
+    assert has_old_formats()
+    replace_each(older, PREVIOUS)
+    replace_each(with_short_wait(tmp_path / "site"), magnetar.__version__)
+    until_no_problem(has_old_formats)
+    for name in cluster.broker_names:  # each recovers the topics in the new formats
+        cluster.kill(name)
+        wait_for_progress()
+        cluster.start_again(name)
+
+    for one in workloads:
+        one.finish()
+    check_storage(cluster, traffic, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("release", "ending"),
+    [("0.5.0", "killed"), ("0.4.0", "stopped"), ("0.3.0", "killed"), ("0.2.0", "stopped")],
+)
+def test_an_older_cluster_opens_whole_after_a_full_stop(tmp_path, stack, release, ending):
+    ports = {} if release == "0.2.0" else ALL_PORTS
+    cluster = cluster_of(unpack(release, tmp_path / "release"), tmp_path, stack, **ports)
+    subprocess.run(**client_of(cluster, "prepare", ROOT), check=True)
+    sdk = ReplacedSdk(cluster, stack, *TOKENS)
+    others = [one(cluster, stack, *TOKENS) for one in FAMILIES if ports and one is not Sdk]
+    traffic = Traffic([sdk, *others], stack)
+    traffic.wait_for_progress()
+
+    if ending == "killed":  # the registrations stay, so the new servers must wait for their end
+        for name in cluster.children:
+            cluster.kill(name)
+    else:
+        cluster.stop()
+    sdk.kill()
+    cluster.environment |= tree_environment()
+    cluster.start_again(*cluster.children)
+    sdk.open()
+
+    assert {version_of(cluster, name) for name in cluster.children} == {magnetar.__version__}
+    traffic.wait_for_progress()
+    traffic.finish()
+    check_storage(cluster, traffic, tmp_path)
+
+
+def test_new_servers_wait_until_a_broker_that_is_too_old_has_stopped(tmp_path, stack):
+    cluster = cluster_of(unpack("0.5.0", tmp_path / "release"), tmp_path, stack, bookies=1)
+    replaced = ("bookie-1", "broker-1")
+    stop(cluster.children[name] for name in replaced)
+    cluster.environment |= tree_environment()
+
+    starting = stack.enter_context(ThreadPoolExecutor()).submit(cluster.start_again, *replaced)
+
+    warning = "are registered: broker broker-2; upgrade all servers to 0.6 first"
+    for name in replaced:
+        until_no_problem(lambda name=name: warning not in cluster.children[name].log_end())
+    assert not starting.done()
+    stop([cluster.children["broker-2"]])
+    starting.result()
+    assert {version_of(cluster, name) for name in replaced} == {magnetar.__version__}

@@ -1,9 +1,11 @@
 """A writer or reader with the SDK of an earlier release: `older_client.py URL TOPIC ROLE`.
 
 For each line of its input, it sends that line or receives one message, and prints one line.
+The role `prepare` only creates the topic and the permissions.
 """
 
 import sys
+from contextlib import suppress
 
 from magnetar import sync
 from magnetar.errors import MagnetarError
@@ -11,6 +13,12 @@ from magnetar.errors import MagnetarError
 
 def main(url: str, topic: str, role: str) -> None:
     with sync.Client(url) as client:
+        if role == "prepare":
+            client.admin.topics.create(topic)
+            client.admin.policies.set({"retention_minutes": -1}, topic=topic)
+            for name, action in (("writer", "produce"), ("reader", "consume")):
+                client.admin.permissions.grant(name, [action], namespace="public/default")
+            return
         if role == "write":
             producer = client.create_producer(topic, send_timeout_millis=0)
         else:
@@ -21,13 +29,14 @@ def main(url: str, topic: str, role: str) -> None:
                 producer.send(line.removesuffix("\n").encode())
                 print(flush=True)
                 continue
-            data = b""
             try:
-                data = (message := consumer.receive(200)).data
-                consumer.acknowledge(message)
+                message = consumer.receive(200)
             except MagnetarError:
-                pass
-            print(data.decode(), flush=True)
+                print(flush=True)
+                continue
+            print(message.data.decode(), flush=True)  # first, so that a kill loses no message
+            with suppress(MagnetarError):
+                consumer.acknowledge(message)
 
 
 if __name__ == "__main__":
