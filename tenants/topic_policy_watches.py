@@ -1,8 +1,7 @@
 """Reads and watches the policies that topics have of their own.
 
 In many namespaces no topic has any, and the folder for them does not exist. All topics of such a
-namespace share one watch on that folder, and concurrent loads share their reads of it. Every
-release stores these policies in the same nodes, so the watch also notices an older broker's write.
+namespace share one watch on that folder, and concurrent loads share their reads of it.
 """
 
 from __future__ import annotations
