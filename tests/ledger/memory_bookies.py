@@ -35,7 +35,6 @@ class MemoryLedger:
     last_add_confirmed: int = -1
 
 
-@dataclass
 def collect_statuses(count: int, on_statuses: OnStatuses) -> list[Callable[[Status], None]]:
     """Return a callback for each of so many adds. The last to run calls `on_statuses`."""
     statuses: dict[int, Status] = {}
@@ -48,6 +47,7 @@ def collect_statuses(count: int, on_statuses: OnStatuses) -> list[Callable[[Stat
     return [partial(collect, number) for number in range(count)]
 
 
+@dataclass
 class MemoryBookie:
     """The data and the injected faults of one bookie.
 

@@ -444,15 +444,13 @@ def test_frames_of_the_served_store_keep_their_bytes(name: str) -> None:
     assert FRAMES[name].hex() == golden[name]
 
 
-def test_release_0_1_0_reads_where_bookies_and_brokers_with_ipv6_are() -> None:
-    """It takes what stands before the last colon for the host, and hands a broker's to gRPC."""
-    there = Address("2001:db8::1", 3181)
-    bookie = json.loads(encode_bookie(BookieRegistration(B1, there, None), SESSION_ID))
-    broker = json.loads(encode_broker(BrokerRegistration(BrokerId("b"), "1", there), SESSION_ID))
+def test_an_ipv6_address_of_a_bookie_is_read_with_and_without_brackets() -> None:
+    bookie = BookieRegistration(B1, Address("2001:db8::1", 3181), None)
+    stored = encode_bookie(bookie, SESSION_ID)
+    of_release_0_6 = stored.replace(b"[2001:db8::1]", b"2001:db8::1")
 
-    assert bookie["address"] == "2001:db8::1:3181"
-    assert broker["address"] == "[2001:db8::1]:3181"
-    assert Address.parse(bookie["address"]) == Address.parse(broker["address"]) == there
+    assert stored != of_release_0_6
+    assert decode_bookie(stored) == decode_bookie(of_release_0_6) == bookie
 
 
 def test_a_broker_has_an_address_for_each_protocol() -> None:
