@@ -115,7 +115,7 @@ def _measure(cluster: ProcessCluster, rounds: int) -> list[Figures]:
     uvloop.run(_fill(cluster, "plain_", *SIZES))  # three bookies are too few for striping
     cluster.add_bookies(ENSEMBLE_SIZE - len(cluster.bookie_names))
     uvloop.run(_fill(cluster, "striped_", *SIZES))
-    cluster.restart(broker, "--set", "ledger.max_stripe_entries=1")
+    cluster.restart(broker, "--set", "internal.ledger.max_stripe_entries=1")
     uvloop.run(_fill(cluster, "old_", *STRIPED))
     measured = []
     for number in range(rounds):

@@ -53,7 +53,7 @@ LISTS: Final = {
 """Each page, with the kind of name by which its rows are searched."""
 KEEP_LOADED: Final = ("--set", "idle_unload_s=86400")
 """An unload during the measurement would hide a topic that a page loads."""
-SHORT_LINKS: Final = ("--set", "exchanges.idle_s=15")
+SHORT_LINKS: Final = ("--set", "internal.exchanges.idle_s=15")
 """A declaration opens a link to its queue. Pinging thousands of them would slow the set-up.
 
 It must exceed `maintenance_interval_s`, or all queues lose the lease on their policies each time.

@@ -196,7 +196,12 @@ def main() -> int:
         cluster = ProcessCluster(
             folder / "cluster",
             brokers=1,
-            bookie_options=("--set", f"file_bytes={file_bytes}", "--set", "gc_interval_s=2"),
+            bookie_options=(
+                "--set",
+                f"internal.file_bytes={file_bytes}",
+                "--set",
+                "internal.gc_interval_s=2",
+            ),
             broker_options=(
                 "--object-store",
                 store,

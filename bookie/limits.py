@@ -23,29 +23,19 @@ _REPEATED_INDEX_PAUSES_S: Final = 0.5
 class ServerLimits:
     """Limits on the connections of clients."""
 
-    handshake_timeout_s: float = setting(
-        10.0, 0.1, 600, "Timeout for the handshake of a new connection.", section="Connections"
+    handshake_timeout_s: float = 10.0
+    """Timeout for the handshake of a new connection."""
+    max_links: int = setting(
+        4_096, 1, 1_000_000, "Maximum number of open connections.", section="Connections"
     )
-    max_links: int = setting(4_096, 1, 1_000_000, "Maximum number of open connections.")
-    max_reads_in_flight: int = setting(
-        1_024,
-        1,
-        1_000_000,
-        "Maximum reads in progress per connection. Further reads are rejected as overloaded.",
-    )
-    max_unsent_bytes: int = setting(
-        8 * MIB,
-        64 * KIB,
-        64 * GIB,
-        "Unsent bytes per connection above which no further reads are served.",
-    )
-    max_unsent_replies_bytes: int = setting(
-        64 * MIB,
-        MIB,
-        64 * GIB,
-        "Unsent bytes above which a connection is closed, because its client is not reading.",
-        at_least="max_unsent_bytes",
-    )
+    max_reads_in_flight: int = 1_024
+    """Maximum reads in progress per connection. Further reads are rejected as overloaded."""
+    max_unsent_bytes: int = 8 * MIB
+    """Unsent bytes per connection above which no further reads are served."""
+    max_unsent_replies_bytes: int = 64 * MIB
+    """Unsent bytes above which a connection is closed, because its client is not reading. At least
+    `max_unsent_bytes`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,35 +51,25 @@ class BookieLimits:
         " on memory that have their default values.",
         section="Storage",
     )
-    max_pending_bytes: int = setting(
-        128 * MIB,
-        16 * MIB,
-        64 * GIB,
-        "Maximum bytes waiting to be synced to disk. Above this, writes are refused and brokers"
-        " retry.",
-        at_least="max_commit_bytes",
-    )
-    max_unindexed_bytes: int = setting(
-        256 * MIB,
-        16 * MIB,
-        64 * GIB,
-        "Maximum bytes on disk that are not indexed yet. Above this, writes are refused and"
-        " brokers retry.",
-    )
+    max_pending_bytes: int = 128 * MIB
+    """Maximum bytes waiting to be synced to disk. Above this, writes are refused and brokers retry.
+    At least `max_commit_bytes`.
+    """
+    max_unindexed_bytes: int = 256 * MIB
+    """Maximum bytes on disk that are not indexed yet. Above this, writes are refused and brokers
+    retry.
+    """
     cache_bytes: int = setting(
         32 * MIB, 0, TIB, "Size of the cache of the newest entries, which serves tailing reads."
     )
-    max_commit_bytes: int = setting(8 * MIB, 64 * KIB, GIB, "Maximum bytes written with one sync.")
-    max_commit_records: int = setting(4_096, 1, 1_000_000, "Maximum records written with one sync.")
-    file_bytes: int = setting(
-        256 * MIB,
-        MIB,
-        64 * GIB,
-        "Size at which a new log file is started, capped at 1/32 of the disk.",
-    )
-    index_batch_records: int = setting(
-        256, 1, 100_000, "Maximum records in one write to the index."
-    )
+    max_commit_bytes: int = 8 * MIB
+    """Maximum bytes written with one sync."""
+    max_commit_records: int = 4_096
+    """Maximum records written with one sync."""
+    file_bytes: int = 256 * MIB
+    """Size at which a new log file is started, capped at 1/32 of the disk."""
+    index_batch_records: int = 256
+    """Maximum records in one write to the index."""
     index_pause_s: float = setting(
         _INDEX_PAUSE_S,
         0,
@@ -97,15 +77,10 @@ class BookieLimits:
         "How long synced records are batched before they are written to the index. Unless it is"
         " set, the pause is repeated while records keep arriving, for up to half a second.",
     )
-    idle_mark_s: float = setting(
-        0.1,
-        0.001,
-        60,
-        "Idle time after which the log writes a marker that its last commit is durable.",
-    )
-    max_ledgers_in_memory: int = setting(
-        100_000, 100, 100_000_000, "Maximum number of ledgers whose state is kept in memory."
-    )
+    idle_mark_s: float = 0.1
+    """Idle time after which the log writes a marker that its last commit is durable."""
+    max_ledgers_in_memory: int = 100_000
+    """Maximum number of ledgers whose state is kept in memory."""
     read_only_below_bytes: int = setting(
         GIB,
         0,
@@ -119,20 +94,16 @@ class BookieLimits:
         64 * TIB,
         "Free disk space below which even recovery writes are refused, capped at 1/50 of the disk.",
     )
-    space_check_interval_s: float = setting(
-        1.0, 0.1, 60, "Interval between checks of the free disk space."
-    )
-    max_read_bytes: int = setting(
-        16 * MIB, 64 * KIB, 24 * MIB, "Maximum bytes returned by one read."
-    )
-    max_read_entries: int = setting(16_384, 1, 1_000_000, "Maximum entries returned by one read.")
-    index_flush_bytes: int = setting(
-        256 * MIB,
-        MIB,
-        64 * GIB,
-        "Bytes written to the log between two flushes of the index. A restart replays at most"
-        " about this much.",
-    )
+    space_check_interval_s: float = 1.0
+    """Interval between checks of the free disk space."""
+    max_read_bytes: int = 16 * MIB
+    """Maximum bytes returned by one read."""
+    max_read_entries: int = 16_384
+    """Maximum entries returned by one read."""
+    index_flush_bytes: int = 256 * MIB
+    """Bytes written to the log between two flushes of the index. A restart replays at most about
+    this much.
+    """
 
     def read_only_at(self, total_bytes: int) -> int:
         """Return the free disk space, in bytes, below which the bookie becomes read-only."""

@@ -37,24 +37,18 @@ class BookieSettings:
     """
     runs_repair: bool = False
     """Whether this bookie takes part in re-replication, which needs other bookies."""
-    mark_interval_s: float = setting(
-        1.0,
-        0.1,
-        60,
-        "Interval at which the bookie reports its synced log position to the metadata store.",
-        section="Deleting and compacting",
-    )
-    gc_interval_s: float = setting(
-        15.0, 0.1, 86_400, "Interval between garbage collections of deleted ledgers."
-    )
-    absent_for_s: float = setting(
-        ABSENT_FOR_S,
-        ABSENT_FOR_S,
-        30 * 86_400,
-        "How long a ledger must be missing from the metadata before its data is deleted.",
-    )
+    mark_interval_s: float = 1.0
+    """Interval at which the bookie reports its synced log position to the metadata store."""
+    gc_interval_s: float = 15.0
+    """Interval between garbage collections of deleted ledgers."""
+    absent_for_s: float = ABSENT_FOR_S
+    """How long a ledger must be missing from the metadata before its data is deleted."""
     compact_below_live_ratio: float = setting(
-        0.5, 0, 0.95, "A log file is compacted if its share of live data is below this ratio."
+        0.5,
+        0,
+        0.95,
+        "A log file is compacted if its share of live data is below this ratio.",
+        section="Compaction",
     )
     compact_above_disk_ratio: float = setting(
         1.3,

@@ -1,6 +1,7 @@
 """The settings of a broker: the limits of its queues and caches, and its timeouts.
 
-Error messages refer to a setting by its field name in this module.
+Error messages refer to a setting by its field name in this module. A plain field is internal, and
+no error names it.
 """
 
 from __future__ import annotations
@@ -30,22 +31,16 @@ DEFAULT_LISTEN = Address("127.0.0.1", 6650)
 class BlockLimits:
     """The size limits of one block in the sorted on-disk storage of delayed messages."""
 
-    message_bytes: int = setting(
-        64 * KIB,
-        4 * KIB,
-        4 * MIB,
-        "Maximum bytes of scheduled messages in one block on disk. A larger message gets its own"
-        " block.",
-    )
-    messages: int = setting(
-        512, 16, 4_096, "Maximum number of scheduled messages in one block on disk."
-    )
-    tombstones: int = setting(
-        4_096, 16, 32_768, "Maximum number of cancelled messages listed in one block on disk."
-    )
-    names: int = setting(
-        512, 16, 4_096, "Maximum number of names of scheduled messages in one block on disk."
-    )
+    message_bytes: int = 64 * KIB
+    """Maximum bytes of scheduled messages in one block on disk. A larger message gets its own
+    block.
+    """
+    messages: int = 512
+    """Maximum number of scheduled messages in one block on disk."""
+    tombstones: int = 4_096
+    """Maximum number of cancelled messages listed in one block on disk."""
+    names: int = 512
+    """Maximum number of names of scheduled messages in one block on disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +55,10 @@ class ReplicationLimits:
         " desired rate times the round-trip time.",
         section="Replication",
     )
-    frame_bytes: int = setting(
-        MIB, 1, 8 * MIB, "Maximum bytes of entries sent to a peer in one frame."
-    )
-    acknowledgement_delay_s: float = setting(
-        0.05, 0.001, 60, "How long acknowledgements are collected before they are sent to a peer."
-    )
+    frame_bytes: int = MIB
+    """Maximum bytes of entries sent to a peer in one frame."""
+    acknowledgement_delay_s: float = 0.05
+    """How long acknowledgements are collected before they are sent to a peer."""
     heartbeat_s: float = setting(
         2.0,
         0.01,
@@ -79,7 +72,8 @@ class ReplicationLimits:
         3_600,
         "How long a peer may report no progress before the link to it is replaced.",
     )
-    retry_max_s: float = setting(2.0, 0.01, 600, "Maximum pause between attempts to reach a peer.")
+    retry_max_s: float = 2.0
+    """Maximum pause between attempts to reach a peer."""
     origin_runs: int = setting(
         100_000,
         1,
@@ -87,48 +81,30 @@ class ReplicationLimits:
         "Maximum number of runs (consecutive messages from one origin) that a topic remembers, at"
         " about 300 bytes each. Acknowledgements of older messages are not replicated.",
     )
-    held_chunks: int = setting(
-        50_000,
-        1,
-        10_000_000,
-        "Maximum number of bitmaps, each for 4,096 messages, in which a topic keeps"
-        " acknowledgements that arrived before their messages. Messages beyond the limit are"
-        " delivered again.",
-    )
-    scan_interval_s: float = setting(
-        10.0, 0.01, 3_600, "How often a broker scans for replicated topics that have no owner."
-    )
-    scan_concurrency: int = setting(
-        8, 1, 256, "Number of replicated topics that a scan loads at a time."
-    )
+    held_chunks: int = 50_000
+    """Maximum number of bitmaps, each for 4,096 messages, in which a topic keeps acknowledgements
+    that arrived before their messages. Messages beyond the limit are delivered again.
+    """
+    scan_interval_s: float = 10.0
+    """How often a broker scans for replicated topics that have no owner."""
+    scan_concurrency: int = 8
+    """Number of replicated topics that a scan loads at a time."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForwarderLimits:
     """Limits for the broker's own producers, which publish dead letters and republish them."""
 
-    max_producers: int = setting(
-        256,
-        1,
-        100_000,
-        "Maximum number of open producers that copy messages to other topics. Further copies wait.",
-        section="Copies to other topics",
-    )
-    idle_timeout_s: float = setting(
-        30.0, 1, 3_600, "How long a producer that copies messages may be idle before it is closed."
-    )
-    open_timeout_s: float = setting(
-        10.0, 1, 600, "Timeout for opening a producer that copies messages to another topic."
-    )
-    send_timeout_s: float = setting(
-        15.0,
-        1,
-        600,
-        "Timeout for publishing a copy. The copy is then retried, and is still stored only once.",
-    )
-    close_timeout_s: float = setting(
-        2.0, 0.1, 60, "Timeout for closing a producer that copies messages."
-    )
+    max_producers: int = 256
+    """Maximum number of open producers that copy messages to other topics. Further copies wait."""
+    idle_timeout_s: float = 30.0
+    """How long a producer that copies messages may be idle before it is closed."""
+    open_timeout_s: float = 10.0
+    """Timeout for opening a producer that copies messages to another topic."""
+    send_timeout_s: float = 15.0
+    """Timeout for publishing a copy. The copy is then retried, and is still stored only once."""
+    close_timeout_s: float = 2.0
+    """Timeout for closing a producer that copies messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,18 +135,12 @@ class GatewayLimits:
     max_producers: int = setting(
         1_024, 1, 100_000, "Maximum number of open producers: one per topic and producer name."
     )
-    producer_idle_s: float = setting(
-        2.0,
-        0.1,
-        3_600,
-        "How long an idle producer stays open. Until then, it counts as a client of its topic.",
-    )
-    max_consumers: int = setting(
-        10_000, 1, 1_000_000, "Maximum number of consumers for which owner addresses are cached."
-    )
-    stop_timeout_s: float = setting(
-        2.0, 0.1, 60, "How long requests in progress may continue when the broker stops."
-    )
+    producer_idle_s: float = 2.0
+    """How long an idle producer stays open. Until then, it counts as a client of its topic."""
+    max_consumers: int = 10_000
+    """Maximum number of consumers for which owner addresses are cached."""
+    stop_timeout_s: float = 2.0
+    """How long requests in progress may continue when the broker stops."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,9 +153,8 @@ class PulsarLimits:
     max_streams: int = setting(
         50_000, 1, 1_000_000, "Maximum number of producers and consumers per connection."
     )
-    max_requests: int = setting(
-        1_000, 1, 100_000, "Concurrent requests of a connection above which it is not read."
-    )
+    max_requests: int = 1_000
+    """Concurrent requests of a connection above which it is not read."""
     pending_bytes: int = setting(
         16 * MIB,
         KIB,
@@ -215,9 +184,8 @@ class KafkaLimits:
         "Maximum size of a request. Of a larger produce request, the batches that do not fit get"
         " an error.",
     )
-    max_requests: int = setting(
-        100, 1, 10_000, "Unanswered requests of a connection above which it is not read."
-    )
+    max_requests: int = 100
+    """Unanswered requests of a connection above which it is not read."""
     max_partitions: int = setting(
         50_000,
         1,
@@ -227,9 +195,8 @@ class KafkaLimits:
     max_fetch_bytes: int = setting(
         16 * MIB, MIB, 128 * MIB, "Maximum size of the records in a fetch, beyond its first batch."
     )
-    login_timeout_s: float = setting(
-        30.0, 0.1, 3_600, "How long a connection may stay open without having logged in."
-    )
+    login_timeout_s: float = 30.0
+    """How long a connection may stay open without having logged in."""
     idle_timeout_s: float = setting(
         600.0, 0.1, 86_400, "How long a connection may send nothing, or leave a response unread."
     )
@@ -252,12 +219,10 @@ class RocketMqLimits:
     retry_delay_s: int = setting(
         10, 1, 7_200, "A push consumer's delay after the first failure. It doubles, up to 2 hours."
     )
-    lease_s: float = setting(
-        30.0, 0.1, 3_600, "The lease of a push consumer's messages, which the broker renews."
-    )
-    client_timeout_s: float = setting(
-        30.0, 0.1, 3_600, "How long a push consumer may be silent before its renewals end."
-    )
+    lease_s: float = 30.0
+    """The lease of a push consumer's messages, which the broker renews."""
+    client_timeout_s: float = 30.0
+    """How long a push consumer may be silent before its renewals end."""
     max_processing_s: float = setting(
         3_600.0, 0.1, 86_400, "How long the lease of one delivery to a push consumer is renewed."
     )
@@ -270,9 +235,8 @@ class RocketMqLimits:
     check_after_s: float = setting(
         30.0, 0, 86_400, "The age from which producers are asked about an undecided half message."
     )
-    check_interval_s: float = setting(
-        10.0, 0.01, 3_600, "How often a broker asks its producers about those half messages."
-    )
+    check_interval_s: float = 10.0
+    """How often a broker asks its producers about those half messages."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,9 +256,8 @@ class AmqpLimits:
         " also limits the size of the connection's open transactions.",
     )
     heartbeat_s: int = setting(60, 0, 3_600, "The heartbeat timeout that the broker proposes.")
-    login_timeout_s: float = setting(
-        10.0, 0.1, 3_600, "How long a connection may stay open without having logged in."
-    )
+    login_timeout_s: float = 10.0
+    """How long a connection may stay open without having logged in."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,9 +274,8 @@ class MqttLimits:
     max_topic_aliases: int = setting(
         10, 0, 65_535, "Maximum number of topic aliases per connection, in each direction."
     )
-    sys_interval_s: float = setting(
-        10.0, 0.1, 3_600, "How often the subscribers of `$SYS` topics get the changed figures."
-    )
+    sys_interval_s: float = 10.0
+    """How often the subscribers of `$SYS` topics get the changed figures."""
     max_session_expiry_s: int = setting(
         30 * 86_400,
         1,
@@ -377,9 +339,8 @@ class ExchangeLimits:
     timeout_s: float = setting(
         60.0, 0.1, 3_600, "How long a request other than a publish waits for a queue's owner."
     )
-    idle_s: float = setting(
-        60.0, 0.1, 3_600, "How long a broker keeps an unused link to a queue or to a coordinator."
-    )
+    idle_s: float = 60.0
+    """How long a broker keeps an unused link to a queue or to a coordinator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -457,48 +418,27 @@ class TransactionLimits:
     transactional_id_retention_ms: int = setting(
         7 * DAY_MS, 60_000, 3_660 * DAY_MS, "How long an unused transactional id is kept."
     )
-    resolve_interval_s: float = setting(
-        5.0,
-        0.01,
-        600,
-        "How often a topic asks about its open transactions, in case their coordinator has died.",
-    )
+    resolve_interval_s: float = 5.0
+    """How often a topic asks about its open transactions, in case their coordinator has died."""
 
 
 @dataclass(frozen=True, slots=True)
 class QueueLimits:
     """Limits for one subscription's queue of dead letters that are waiting to be published."""
 
-    max_batch_bytes: int = setting(
-        256 * KIB,
-        KIB,
-        4 * MIB,
-        "Maximum payload bytes copied to another topic in one batch. A larger message is sent"
-        " alone.",
-    )
-    max_batch_messages: int = setting(
-        1_000, 1, 10_000, "Maximum number of messages copied to another topic in one batch."
-    )
-    kept_bytes: int = setting(
-        MIB,
-        0,
-        GIB,
-        "Maximum bytes that one queue keeps in memory while they wait to be copied. The rest is"
-        " read again from storage.",
-    )
-    retry_min_s: float = setting(
-        1.0,
-        0.01,
-        3_600,
-        "Pause before the first retry of a failed copy. It doubles with each retry.",
-    )
-    retry_max_s: float = setting(
-        60.0,
-        0.01,
-        86_400,
-        "Maximum pause between retries of a failed copy.",
-        at_least="retry_min_s",
-    )
+    max_batch_bytes: int = 256 * KIB
+    """Maximum payload bytes copied to another topic in one batch. A larger message is sent alone.
+    """
+    max_batch_messages: int = 1_000
+    """Maximum number of messages copied to another topic in one batch."""
+    kept_bytes: int = MIB
+    """Maximum bytes that one queue keeps in memory while they wait to be copied. The rest is read
+    again from storage.
+    """
+    retry_min_s: float = 1.0
+    """Pause before the first retry of a failed copy. It doubles with each retry."""
+    retry_max_s: float = 60.0
+    """Maximum pause between retries of a failed copy. At least `retry_min_s`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -561,13 +501,8 @@ class PullLimits:
         "Maximum lease that a pull call may request.",
         at_least="lease_s",
     )
-    idle_s: float = setting(
-        10.0,
-        0.1,
-        3_600,
-        "How long a pull consumer without unacknowledged messages may be idle before it is"
-        " removed.",
-    )
+    idle_s: float = 10.0
+    """How long a pull consumer without unacknowledged messages may be idle before it is removed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -590,12 +525,8 @@ class AdministrationLimits:
         "Share of the time in which searches may read and examine messages, all searches of a"
         " broker together. They pause for the rest.",
     )
-    inventory_reads_per_second: float = setting(
-        1_000.0,
-        1,
-        100_000,
-        "Topic records read per second to keep the sizes and backlogs of unloaded topics current.",
-    )
+    inventory_reads_per_second: float = 1_000.0
+    """Topic records read per second to keep the sizes and backlogs of unloaded topics current."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -616,13 +547,10 @@ class BalanceLimits:
         "Load (messages plus KiB per second, in and out) below which a broker keeps all its"
         " topics.",
     )
-    window_s: float = setting(
-        20.0,
-        1,
-        60,
-        "Time over which load is measured. The actual window may be up to one"
-        " `maintenance_interval_s` shorter.",
-    )
+    window_s: float = 20.0
+    """Time over which load is measured. The actual window may be up to one `maintenance_interval_s`
+    shorter.
+    """
     start_ratio: float = setting(
         1.2,
         1,
@@ -633,12 +561,10 @@ class BalanceLimits:
     stop_ratio: float = setting(
         1.1, 1, 100, "Balancing stops when no broker has this many times the mean load."
     )
-    trigger_delay_s: float = setting(
-        5.0, 0, 86_400, "How long the load must be uneven before balancing starts."
-    )
-    cooldown_s: float = setting(
-        15.0, 0, 86_400, "How long a topic stays on a broker before the leader may move it."
-    )
+    trigger_delay_s: float = 5.0
+    """How long the load must be uneven before balancing starts."""
+    cooldown_s: float = 15.0
+    """How long a topic stays on a broker before the leader may move it."""
     grow_delay_s: float = setting(
         20.0,
         0,
@@ -649,15 +575,10 @@ class BalanceLimits:
     shrink_delay_s: float = setting(
         3_600.0, 0, 366 * 86_400, "How long a topic must be quiet before that policy removes some."
     )
-    interval_s: float = setting(
-        2.0, 0.1, 3_600, "Pause between two checks of load and placement policies."
-    )
-    reported_topics: int = setting(
-        256,
-        1,
-        10_000,
-        "Number of busiest topics that each broker reports to the leader as candidates for a move.",
-    )
+    interval_s: float = 2.0
+    """Pause between two checks of load and placement policies."""
+    reported_topics: int = 256
+    """Number of busiest topics that each broker reports to the leader as candidates for a move."""
     settle_s: float = setting(
         2.0,
         0,
@@ -714,26 +635,14 @@ class BrokerLimits:
     read_ahead_bytes: int = setting(
         MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
     )
-    read_ahead_entries: int = setting(
-        1_000,
-        1,
-        100_000,
-        "Maximum number of entries (stored batches) that a subscription reads ahead of its"
-        " consumers.",
-    )
-    frame_bytes: int = setting(
-        256 * KIB,
-        4 * KIB,
-        16 * MIB,
-        "Approximate size of the frames in which messages are sent to a consumer.",
-    )
-    consumer_backlog_bytes: int = setting(
-        MIB,
-        64 * KIB,
-        GIB,
-        "Maximum bytes queued on a consumer's connection. Above it, dispatch to that consumer"
-        " pauses.",
-    )
+    read_ahead_entries: int = 1_000
+    """Maximum number of entries (stored batches) that a subscription reads ahead of its consumers.
+    """
+    frame_bytes: int = 256 * KIB
+    """Approximate size of the frames in which messages are sent to a consumer."""
+    consumer_backlog_bytes: int = MIB
+    """Maximum bytes queued on a consumer's connection. Above it, dispatch to that consumer pauses.
+    """
     forwarding_bytes: int = setting(
         32 * MIB,
         MIB,
@@ -766,16 +675,12 @@ class BrokerLimits:
         "How long a new active consumer of a failover subscription waits for the previous one to"
         " acknowledge its messages, before they are redelivered.",
     )
-    idle_owner_s: float = setting(
-        2.0,
-        0.1,
-        3_600,
-        "How long a Key_Shared consumer may accept no messages before other consumers get its"
-        " keys. This applies only while no message is unacknowledged.",
-    )
-    state_stall_s: float = setting(
-        10.0, 1, 3_600, "How long storing acknowledgements may be blocked before delivery stops."
-    )
+    idle_owner_s: float = 2.0
+    """How long a Key_Shared consumer may accept no messages before other consumers get its keys.
+    This applies only while no message is unacknowledged.
+    """
+    state_stall_s: float = 10.0
+    """How long storing acknowledgements may be blocked before delivery stops."""
     acknowledge_positions: int = setting(
         100_000,
         10_000,
@@ -790,7 +695,7 @@ class BrokerLimits:
         10_000,
         "Number of recent batches remembered per producer. If one of them is sent again, it gets"
         " its original message ids.",
-        section="Deduplication and the stored state of a topic",
+        section="Deduplication",
     )
     automatic_sources: int = setting(
         10_000,
@@ -805,39 +710,23 @@ class BrokerLimits:
         "How long a producer with a generated name is remembered after its last use. If the SDK has"
         " closed it, it is forgotten after a minute.",
     )
-    checkpoint_entries: int = setting(
-        2_000,
-        10,
-        1_000_000,
-        "Number of stored entries after which a topic saves its deduplication state.",
-    )
-    checkpoint_bytes: int = setting(
-        32 * MIB, MIB, 64 * GIB, "Stored bytes after which a topic saves its deduplication state."
-    )
-    state_compaction_bytes: int = setting(
-        8 * MIB,
-        64 * KIB,
-        GIB,
-        "Size at which a topic's state ledger is replaced by a snapshot, if that saves space.",
-    )
-    state_snapshot_records: int = setting(
-        256,
-        1,
-        1_000_000,
-        "Number of small state records, such as acknowledgements, after which a topic appends a"
-        " snapshot. Lower values make topics load faster, but write more. A topic with much state"
-        " waits until its replay would take four times as long as that of its last snapshot.",
-    )
-    state_ledgers: int = setting(
-        8, 1, 100, "Maximum number of state ledgers per topic before a snapshot replaces them."
-    )
-    topic_page_ledgers: int = setting(
-        PAGE_LEDGERS,
-        10,
-        1_000,
-        "Number of ledgers listed in one metadata node. A topic with more than twice as many uses"
-        " several nodes.",
-    )
+    checkpoint_entries: int = 2_000
+    """Number of stored entries after which a topic saves its deduplication state."""
+    checkpoint_bytes: int = 32 * MIB
+    """Stored bytes after which a topic saves its deduplication state."""
+    state_compaction_bytes: int = 8 * MIB
+    """Size at which a topic's state ledger is replaced by a snapshot, if that saves space."""
+    state_snapshot_records: int = 256
+    """Number of small state records, such as acknowledgements, after which a topic appends a
+    snapshot. Lower values make topics load faster, but write more. A topic with much state waits
+    until its replay would take four times as long as that of its last snapshot.
+    """
+    state_ledgers: int = 8
+    """Maximum number of state ledgers per topic before a snapshot replaces them."""
+    topic_page_ledgers: int = PAGE_LEDGERS
+    """Number of ledgers listed in one metadata node. A topic with more than twice as many uses
+    several nodes.
+    """
 
     schedule_memory_bytes: int = setting(
         24 * MIB,
@@ -845,21 +734,16 @@ class BrokerLimits:
         64 * GIB,
         "Bytes of scheduled messages kept in memory, over all topics. The rest is on disk. Above"
         " twice this value, producers of delayed messages wait.",
-        section="Scheduled messages",
+        section="Scheduled messages and compaction",
     )
-    schedule_ledger_bytes: int = setting(
-        64 * MIB,
-        MIB,
-        64 * GIB,
-        "A schedule's log is sorted into runs when its size exceeds this value plus twice the"
-        " schedule's bytes in memory.",
-    )
-    schedule_runs: int = setting(
-        32, 2, 1_000, "Number of sorted runs per schedule above which runs are merged."
-    )
-    schedule_runs_merged: int = setting(
-        16, 2, 1_000, "Number of runs merged at once when a schedule has too many."
-    )
+    schedule_ledger_bytes: int = 64 * MIB
+    """A schedule's log is sorted into runs when its size exceeds this value plus twice the
+    schedule's bytes in memory.
+    """
+    schedule_runs: int = 32
+    """Number of sorted runs per schedule above which runs are merged."""
+    schedule_runs_merged: int = 16
+    """Number of runs merged at once when a schedule has too many."""
     compaction_keys: int = setting(
         1_500_000,
         1,
@@ -867,40 +751,23 @@ class BrokerLimits:
         "Number of keys that one pass of topic compaction can hold, in up to 48 bytes each. A topic"
         " with more new keys takes several passes. A broker makes one pass at a time.",
     )
-    compaction_block_bytes: int = setting(
-        256 * KIB, 1, 4 * MIB, "Size from which compacted messages are stored as one entry."
-    )
-    compaction_retry_s: float = setting(
-        30.0, 0.0, 86_400.0, "Seconds after which a failed compaction is tried again."
-    )
-    schedule_garbage_bytes: int = setting(
-        64 * MIB,
-        MIB,
-        TIB,
-        "Bytes of delivered and cancelled messages that may stay in runs before a merge.",
-    )
-    schedule_merge_bytes: int = setting(
-        GIB,
-        MIB,
-        TIB,
-        "Maximum bytes written by one merge of runs, unless the schedule has too many runs.",
-    )
+    compaction_block_bytes: int = 256 * KIB
+    """Size from which compacted messages are stored as one entry."""
+    compaction_retry_s: float = 30.0
+    """Seconds after which a failed compaction is tried again."""
+    schedule_garbage_bytes: int = 64 * MIB
+    """Bytes of delivered and cancelled messages that may stay in runs before a merge."""
+    schedule_merge_bytes: int = GIB
+    """Maximum bytes written by one merge of runs, unless the schedule has too many runs."""
     schedule_blocks: BlockLimits = group(BlockLimits, "schedule_blocks")
-    schedule_entry_messages: int = setting(
-        512, 1, 10_000, "Maximum number of due messages appended to the topic in one entry."
-    )
-    schedule_entry_bytes: int = setting(
-        128 * KIB,
-        4 * KIB,
-        4 * MIB,
-        "Maximum bytes of due messages appended to the topic in one entry.",
-    )
-    schedule_entries_in_flight: int = setting(
-        4, 1, 1_000, "Maximum number of entries of due messages that one topic writes at a time."
-    )
-    schedule_entry_pause_ms: float = setting(
-        5.0, 0, 1_000, "How long due messages are collected for the next entry."
-    )
+    schedule_entry_messages: int = 512
+    """Maximum number of due messages appended to the topic in one entry."""
+    schedule_entry_bytes: int = 128 * KIB
+    """Maximum bytes of due messages appended to the topic in one entry."""
+    schedule_entries_in_flight: int = 4
+    """Maximum number of entries of due messages that one topic writes at a time."""
+    schedule_entry_pause_ms: float = 5.0
+    """How long due messages are collected for the next entry."""
 
     memory_bytes: int = setting(
         256 * MIB,
@@ -914,34 +781,21 @@ class BrokerLimits:
     )
     memory_topic_bytes: int = setting(
         32 * MIB,
-        64 * KIB,
+        MIB,
         TIB,
         "Maximum bytes of messages in one non-persistent topic. Above it, the topic's oldest"
         " messages are dropped. A temporary queue spills to the bookies instead.",
-        at_least="memory_segment_bytes",
     )
-    memory_tail_bytes: int = setting(
-        16 * MIB,
-        64 * KIB,
-        TIB,
-        "Size of the cache of the newest messages of all non-persistent topics.",
-    )
-    memory_segment_bytes: int = setting(
-        MIB, 4 * KIB, GIB, "Bytes dropped at a time from a non-persistent topic."
-    )
-    probe_interval_s: float = setting(
-        1.0,
-        0.1,
-        60,
-        "Minimum time between two probes that check whether the broker of a non-persistent topic"
-        " is alive.",
-    )
-    presumed_dead_s: float = setting(
-        15.0,
-        1,
-        3_600,
-        "How long a broker that failed a probe gets no non-persistent topics, unless it restarts.",
-    )
+    memory_tail_bytes: int = 16 * MIB
+    """Size of the cache of the newest messages of all non-persistent topics."""
+    memory_segment_bytes: int = MIB
+    """Bytes dropped at a time from a non-persistent topic."""
+    probe_interval_s: float = 1.0
+    """Minimum time between two probes that check whether the broker of a non-persistent topic is
+    alive.
+    """
+    presumed_dead_s: float = 15.0
+    """How long a broker that failed a probe gets no non-persistent topics, unless it restarts."""
 
     topics: int = setting(
         100_000,
@@ -1001,15 +855,10 @@ class BrokerLimits:
     watched_names: int = setting(
         100_000, 1, 10_000_000, "Maximum number of topics watched by name, per namespace."
     )
-    listing_pause_s: float = setting(
-        0.2, 0.01, 60, "Minimum time between two listings of a watched namespace."
-    )
-    relist_interval_s: float = setting(
-        60.0,
-        1,
-        86_400,
-        "How often a watched namespace is listed again even if no change was reported.",
-    )
+    listing_pause_s: float = 0.2
+    """Minimum time between two listings of a watched namespace."""
+    relist_interval_s: float = 60.0
+    """How often a watched namespace is listed again even if no change was reported."""
 
     administration: AdministrationLimits = group(AdministrationLimits, "administration")
     replication: ReplicationLimits = group(ReplicationLimits, "replication")
@@ -1023,13 +872,12 @@ class BrokerLimits:
         "How long the load of a topic may make no progress before it fails.",
         section="Loading, moving and scanning topics",
     )
-    drain_timeout_s: float = setting(
-        10.0, 0, 3_600, "How long a closing topic waits for its pending writes."
-    )
-    close_grace_s: float = setting(
-        2.0, 0, 600, "How long a stopping broker waits for its last responses to be sent."
-    )
-    read_retry_s: float = setting(0.2, 0.01, 60, "Pause before a failed read is retried.")
+    drain_timeout_s: float = 10.0
+    """How long a closing topic waits for its pending writes."""
+    close_grace_s: float = 2.0
+    """How long a stopping broker waits for its last responses to be sent."""
+    read_retry_s: float = 0.2
+    """Pause before a failed read is retried."""
     idle_unload_s: float = setting(
         300.0, 1, 30 * 86_400, "How long a topic may be unused before it is unloaded."
     )
@@ -1040,13 +888,10 @@ class BrokerLimits:
         "Pause between two checks of each loaded topic for retention and expiry. While many topics"
         " are loading, as in a takeover, a check waits for up to a minute more.",
     )
-    maintained_unused_topics: int = setting(
-        5_000,
-        1,
-        10_000_000,
-        "Maximum number of loaded topics without clients that one maintenance run checks. If"
-        " there are more, they take turns.",
-    )
+    maintained_unused_topics: int = 5_000
+    """Maximum number of loaded topics without clients that one maintenance run checks. If there are
+    more, they take turns.
+    """
     probe_timeout_s: float = setting(
         0.3,
         0.01,
@@ -1054,16 +899,12 @@ class BrokerLimits:
         "Timeout for checking whether another broker is alive. A busy broker only has to complete"
         " the handshake of a connection in this time.",
     )
-    takeovers_per_second: float = setting(
-        200.0,
-        1,
-        100_000,
-        "Maximum number of topics per second that are taken over from an unresponsive broker. The"
-        " remaining topics wait for their turn, or until its metadata session ends.",
-    )
-    takeover_pause_s: float = setting(
-        5.0, 0.1, 3_600, "Minimum time between two takeovers of the same topic."
-    )
+    takeovers_per_second: float = 200.0
+    """Maximum number of topics per second that are taken over from an unresponsive broker. The
+    remaining topics wait for their turn, or until its metadata session ends.
+    """
+    takeover_pause_s: float = 5.0
+    """Minimum time between two takeovers of the same topic."""
     partition_removal_delay_s: float = setting(
         300.0,
         0,
@@ -1078,24 +919,17 @@ class BrokerLimits:
         "Pause between two scans that apply retention and expiry to unloaded topics, and delete"
         " drained partitions.",
     )
-    topic_scan_reads_per_second: float = setting(
-        50.0, 0.1, 100_000, "Topic records read per second by the scan of unloaded topics."
-    )
+    topic_scan_reads_per_second: float = 50.0
+    """Topic records read per second by the scan of unloaded topics."""
     topic_scan_loads_per_second: float = setting(
         5.0, 0.1, 10_000, "Topics loaded per second by the scan of unloaded topics."
     )
-    schedule_scan_interval_s: float = setting(
-        5.0,
-        0.1,
-        3_600,
-        "Pause between two scans for topics that have scheduled messages but no owner.",
-    )
-    schedule_scan_reads_per_second: float = setting(
-        200.0, 1, 100_000, "Topic records read per second by the scan for scheduled messages."
-    )
-    schedule_scan_concurrency: int = setting(
-        8, 1, 1_000, "Number of topics that the scan for scheduled messages loads at a time."
-    )
+    schedule_scan_interval_s: float = 5.0
+    """Pause between two scans for topics that have scheduled messages but no owner."""
+    schedule_scan_reads_per_second: float = 200.0
+    """Topic records read per second by the scan for scheduled messages."""
+    schedule_scan_concurrency: int = 8
+    """Number of topics that the scan for scheduled messages loads at a time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -1110,13 +944,9 @@ class AuthenticationLimits:
         " again within twice this time. An authorization provider has the same limits.",
         section="Authentication",
     )
-    cached: int = setting(
-        10_000,
-        1,
-        1_000_000,
-        "Maximum number of accepted credentials in the cache. The same limit applies to refused"
-        " ones.",
-    )
+    cached: int = 10_000
+    """Maximum number of accepted credentials in the cache. The same limit applies to refused ones.
+    """
     pending: int = setting(
         256,
         1,

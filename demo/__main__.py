@@ -36,7 +36,7 @@ from server.local.zookeeper import ZooKeeper, find_zookeeper
 
 MARGIN_FLIGHTS = 8_000
 """The flights before and after a kill, which the checks of the stripes need."""
-SHORT_STRIPES = "ledger.max_stripe_entries=1"
+SHORT_STRIPES = "internal.ledger.max_stripe_entries=1"
 """By default a stripe has many entries, and the few megabytes here would spread unevenly."""
 PROGRESS_INTERVAL_S = 0.1
 RUN_LIMIT_S = 900.0

@@ -254,7 +254,7 @@ def metrics() -> str:
 
 
 CONFIGURATION = """
-Every limit and timeout of a server can be set in three ways, in this order of precedence:
+A setting of a server can be given in three ways, in this order of precedence:
 
 1. a flag, which can be repeated: `magnetar broker --set topics=200000 --set tail_cache_bytes=1GiB`
 2. an environment variable: `MAGNETAR_BROKER_TOPICS=200000`; a dot in a key becomes `_`, so
@@ -283,7 +283,7 @@ have capital letters, and `-` for `_`.
 
 A file has at most 1 MiB.
 A server does not start with an unknown key or a value out of bounds; the error says where it was
-set. To see the effective values and where they come from:
+set. To check them, and to see the effective values and where they come from:
 
     magnetar config show broker --config magnetar.toml
 
@@ -295,8 +295,7 @@ cluster runs: see [policies](policies.md). Clients have
 
 def configuration() -> str:
     """Return the page on the settings of each process."""
-    from server.configuration import PROCESSES
-    from serverlib.setting_aliases import ALIASES, BOOKIE_IN_STANDALONE
+    from server.configuration import BOOKIE_IN_STANDALONE, PROCESSES
 
     lines = ["# Configuration", "", GENERATED, CONFIGURATION.rstrip()]
     for process, title in (("broker", "Broker"), ("bookie", "Bookie"), ("metadata", "Metadata")):
@@ -323,18 +322,6 @@ def configuration() -> str:
         f" `{BOOKIE_IN_STANDALONE}` before the key, as in"
         f" `{BOOKIE_IN_STANDALONE}cache_bytes`."
         " In a file they belong in the table `[standalone]`.",
-    ]
-    lines += [
-        "",
-        "## Aliases",
-        "",
-        "These settings also have an older key, which works in files, flags and environment"
-        " variables. [The upgrade page](../operating/upgrading.md) says which servers accept only"
-        " the older key.",
-        "",
-        "| Key | Alias |",
-        "|---|---|",
-        *(f"| `{key}` | `{alias}` |" for key, alias in ALIASES.items()),
     ]
     return "\n".join(lines) + "\n"
 

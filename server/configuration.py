@@ -8,25 +8,35 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from difflib import get_close_matches
 from typing import Final
 
 from bookie.settings import BookieSettings
 from broker.settings import BrokerSettings
 from magnetar.errors import InvalidArgument
-from magnetar.setting import Number, RawSetting, Setting, settings_of
+from magnetar.setting import Number, RawSetting, Setting, internal_limits_of, settings_of
 from metadata.limits import MetadataLimits
-from serverlib.setting_aliases import BOOKIE_IN_STANDALONE, with_aliases
+from server.former_keys import FORMER_OPTIONS, FORMER_SETTINGS
 
+BOOKIE_IN_STANDALONE: Final = "bookie."
+"""The prefix of bookie settings in a standalone server. Broker settings have no prefix there."""
+INTERNAL: Final = "internal."
+"""The prefix with which tests and benchmarks set an internal limit of a real process."""
+
+_CLASSES: Final[Mapping[str, Mapping[str, type]]] = {
+    "standalone": {"": BrokerSettings, BOOKIE_IN_STANDALONE: BookieSettings},
+    "broker": {"": BrokerSettings},
+    "bookie": {"": BookieSettings},
+    "metadata": {"": MetadataLimits},
+}
 PROCESSES: Final[Mapping[str, tuple[Setting, ...]]] = {
-    "standalone": (
-        *settings_of(BrokerSettings),
-        *settings_of(BookieSettings, BOOKIE_IN_STANDALONE),
-    ),
-    "broker": tuple(settings_of(BrokerSettings)),
-    "bookie": tuple(settings_of(BookieSettings)),
-    "metadata": tuple(settings_of(MetadataLimits)),
+    process: tuple(one for prefix, kind in classes.items() for one in settings_of(kind, prefix))
+    for process, classes in _CLASSES.items()
+}
+_INTERNAL_LIMITS: Final = {
+    process: [one for prefix, kind in classes.items() for one in internal_limits_of(kind, prefix)]
+    for process, classes in _CLASSES.items()
 }
 DEFAULT: Final = "default"
 MIN_SIMILARITY: Final = 0.8
@@ -49,28 +59,23 @@ class EffectiveSetting:
 def configured(process: str, *sources: Iterable[RawSetting]) -> dict[str, EffectiveSetting]:
     """Return all settings of a process by key. Later sources override earlier ones.
 
-    Raises InvalidArgument for an unknown key, a value out of bounds, or values that conflict.
+    Raises InvalidArgument for an unknown key, a value out of bounds, or values that conflict. The
+    keys of earlier releases are all reported in one error.
     """
+    values = [given for source in sources for given in source]
+    _refuse_outdated(process, values)
     effective = {one.key: EffectiveSetting(one, one.default) for one in PROCESSES[process]}
-    keys = _keys(process)
-    for source in sources:
-        seen: dict[str, RawSetting] = {}
-        for given in source:
-            key = keys.get(plain_key(given.key))
-            if key is None:
-                raise InvalidArgument(f"{given.where}: {_unknown(process, given.key, effective)}")
-            try:
-                value = replace(effective[key].setting, key=plain_key(given.key)).read(given.value)
-            except InvalidArgument as error:
-                raise InvalidArgument(f"{given.where}: {error}") from None
-            other = seen.get(key, given)
-            if plain_key(other.key) != plain_key(given.key) and value != effective[key].value:
-                raise InvalidArgument(
-                    f"{given.where}: {given.key} and {other.key} ({other.where}) are the same"
-                    f" setting, with different values; keep only {key}"
-                )
-            seen[key] = given
-            effective[key] = replace(effective[key], value=value, where=given.where)
+    accepted = _accepted(process)
+    for given in values:
+        setting = accepted.get(plain_key(given.key))
+        if setting is None:
+            raise InvalidArgument(f"{given.where}: {_unknown(process, given.key)}")
+        try:
+            effective[setting.key] = EffectiveSetting(
+                setting, setting.read(given.value), given.where
+            )
+        except InvalidArgument as error:
+            raise InvalidArgument(f"{given.where}: {error}") from None
     for one in effective.values():
         if one.setting.at_least and one.value < effective[one.setting.at_least].value:
             raise InvalidArgument(_conflict(one, effective[one.setting.at_least]))
@@ -117,14 +122,15 @@ def from_environment(
     InvalidArgument if an unknown variable looks like a misspelling of a known variable. Any other
     unknown variable only causes a warning, because it may belong to another program.
     """
-    keys = {variable(process, key): key for key in _keys(process)}
+    keys = {variable(process, key): key for key in (*_accepted(process), *_outdated(process))}
+    public = [variable(process, one.key) for one in PROCESSES[process]]
     others, prefix = {*options}, variable(process, "")
     for name, value in environment.items():
         if name in keys:
             if value.strip():
                 yield RawSetting(keys[name], value, name)
         elif name.startswith(prefix) and name not in others:
-            known = [one[len(prefix) :] for one in (*keys, *others) if one.startswith(prefix)]
+            known = [one[len(prefix) :] for one in (*public, *others) if one.startswith(prefix)]
             if near := get_close_matches(name.removeprefix(prefix), known, 1, MIN_SIMILARITY):
                 raise InvalidArgument(
                     f"unknown environment variable {name}; did you mean {prefix}{near[0]}?"
@@ -132,12 +138,45 @@ def from_environment(
             _log.warning("ignoring the unknown environment variable %s", name)
 
 
-def _keys(process: str) -> dict[str, str]:
-    """Map each accepted setting key, including former names, to the setting's current key."""
-    return with_aliases({one.key: one.key for one in PROCESSES[process]})
+def _accepted(process: str) -> dict[str, Setting]:
+    public = {one.key: one for one in PROCESSES[process]}
+    return public | {INTERNAL + one.key: one for one in _INTERNAL_LIMITS[process]}
 
 
-def _unknown(process: str, key: str, known: Iterable[str]) -> str:
+def _outdated(process: str) -> dict[str, str]:
+    """Map each key that only earlier releases accept to its current key, or to "" without one."""
+    current = {one.key: "" for one in _INTERNAL_LIMITS[process]}
+    current |= {one.key: one.key for one in PROCESSES[process]}
+    former = {
+        prefix + old: current[prefix + new]
+        for old, new in FORMER_SETTINGS.items()
+        for prefix in ("", BOOKIE_IN_STANDALONE)
+        if prefix + new in current
+    }
+    return {one.key: "" for one in _INTERNAL_LIMITS[process]} | former | FORMER_OPTIONS
+
+
+def _refuse_outdated(process: str, values: Iterable[RawSetting]) -> None:
+    outdated = _outdated(process)
+    problems = []
+    for given in values:
+        key = plain_key(given.key)
+        if key not in outdated:
+            continue
+        if not (current := outdated[key]):
+            problems.append(f"{given.where}: {key} is no longer a setting, and can be deleted")
+            continue
+        if given.where == variable(process, key):
+            current = variable(process, current)
+        problems.append(f"{given.where}: {key} was renamed; write {current} instead")
+    if len(problems) > 1:
+        problems.insert(0, f"{len(problems)} keys are outdated:")
+    if problems:
+        raise InvalidArgument("\n  ".join(problems))
+
+
+def _unknown(process: str, key: str) -> str:
+    known = [one.key for one in PROCESSES[process]]
     names = {name.rpartition(".")[2]: name for name in known} | {name: name for name in known}
     near = get_close_matches(plain_key(key), names, 1)
     meant = f"; did you mean {names[near[0]]}?" if near else ";"

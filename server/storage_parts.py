@@ -41,6 +41,7 @@ from metadata.limits import MetadataLimits
 from metadata.served.client import MetadataServer
 from metadata.store import MetadataStore
 from server.advertised import warn_if_loopback
+from server.configuration import BOOKIE_IN_STANDALONE
 from server.memory_limit import default_memory_budget
 from server.metadata_http import MetadataHttp
 from server.process import end_process
@@ -49,7 +50,6 @@ from server.waiting import session_when_available
 from serverlib.http_server import UNGUARDED, PortGuard
 from serverlib.runtime.file_disk import FileDisk, write_durably
 from serverlib.runtime.tcp import TcpNetwork
-from serverlib.setting_aliases import BOOKIE_IN_STANDALONE
 
 _ID_FILE: Final = "bookie-id"
 

@@ -15,5 +15,4 @@ Modules, in reading order:
 - `json_values`: counts the values of a JSON text before it is parsed
 - `histogram`: a histogram that is fast enough to update for every message
 - `pending_futures`: lets many requests wait for the work that began before them
-- `setting_aliases`: the former names of renamed settings
 """

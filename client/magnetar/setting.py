@@ -12,11 +12,14 @@ Example::
 
 A name ends with its unit: `_bytes`, `_ms` or `_s`. The bounds apply only to values that operators
 set; tests and the simulator construct the classes with any values.
+
+A plain field with a number is an internal limit, which operators neither see nor set.
 """
 
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
@@ -165,6 +168,17 @@ def settings_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
             yield from settings_of(part, _joined(prefix, name))
 
 
+def internal_limits_of(kind: type[Any], prefix: str = "") -> Iterator[Setting]:
+    """Yield the plain numbers of a class and its groups, as settings without bounds."""
+    for field in dataclasses.fields(kind):
+        default: Any = field.default
+        if _GROUP in field.metadata:
+            part, name = field.metadata[_GROUP]
+            yield from internal_limits_of(part, _joined(prefix, name))
+        elif _SETTING not in field.metadata and type(default) in (int, float):
+            yield Setting(prefix + field.name, default, 0, sys.maxsize, meaning="")
+
+
 def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
     """Yield the key and value of every setting of an instance, in order."""
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
@@ -180,7 +194,7 @@ def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "")
     """Return a copy of the settings with `values` applied. Unknown keys are ignored."""
     changes: dict[str, Any] = {}
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
-        if _SETTING in field.metadata and prefix + field.name in values:
+        if prefix + field.name in values:
             changes[field.name] = values[prefix + field.name]
         elif _GROUP in field.metadata:
             _, name = field.metadata[_GROUP]

@@ -36,12 +36,7 @@ class BackupLimits:
         "Maximum time for which a backup delays acknowledgements, to fix its moment. If that takes"
         " longer, it tries again, up to five times in all.",
     )
-    retry_s: float = setting(
-        300.0,
-        1.0,
-        86_400.0,
-        "Time for which a step of a backup is retried before the backup fails.",
-    )
-    retry_delay_s: float = setting(
-        1.0, 0.01, 60.0, "Delay before the first retry. It doubles, up to 16 times as much."
-    )
+    retry_s: float = 300.0
+    """Time for which a step of a backup is retried before the backup fails."""
+    retry_delay_s: float = 1.0
+    """Delay before the first retry. It doubles, up to 16 times as much."""

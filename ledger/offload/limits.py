@@ -23,24 +23,21 @@ class OffloadLimits:
         section="Offloading",
     )
     uploads: int = setting(2, 1, 64, "Maximum number of ledgers that a broker uploads at a time.")
-    block_bytes: int = setting(
-        _MIB, 4 * _KIB, 64 * _MIB, "Size of the blocks in which new objects are checked and read."
-    )
+    block_bytes: int = _MIB
+    """Size of the blocks in which new objects are checked and read."""
     cache_bytes: int = setting(
         32 * _MIB,
         _MIB,
         1 << 40,
         "Maximum memory for the blocks of offloaded ledgers, including those being read.",
     )
-    read_ahead_blocks: int = setting(
-        4, 0, 256, "Number of blocks that are requested ahead of a sequential reader."
-    )
+    read_ahead_blocks: int = 4
+    """Number of blocks that are requested ahead of a sequential reader."""
     timeout_s: float = setting(
         30.0, 1.0, 3_600.0, "Time after which a request to the store without progress fails."
     )
-    retry_max_s: float = setting(
-        60.0, 1.0, 3_600.0, "Maximum delay before a failed upload or deletion is retried."
-    )
+    retry_max_s: float = 60.0
+    """Maximum delay before a failed upload or deletion is retried."""
     missing_object_s: float = setting(
         60.0, 0.0, 86_400.0, "Time for which an object must be missing to be reported as lost."
     )

@@ -42,7 +42,7 @@ OFFLOADING = {
 }
 RETENTION = {"retention_minutes": 4}
 # With these sizes, caches fill and files are replaced within minutes.
-BOOKIE_SETTINGS = {"cache_bytes": 1 << 20, "file_bytes": 2 << 20}
+BOOKIE_SETTINGS = {"cache_bytes": 1 << 20, "internal.file_bytes": 2 << 20}
 BROKER_SETTINGS = {"offload.cache_bytes": 4 << 20}
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(60 * MINUTES + 1_200)]

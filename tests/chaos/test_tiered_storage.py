@@ -223,7 +223,7 @@ def test_every_protocol_reads_the_same_from_the_store_as_from_the_bookies(
                 f"--object-store-credentials={keys}",
                 "--set=offload.rate_bytes=3MiB",
                 f"--set=offload.cache_bytes={CACHE_BYTES}",
-                "--set=offload.retry_max_s=1",
+                "--set=internal.offload.retry_max_s=1",
                 "--set=offload.sweep_interval_s=5",
                 "--set=maintenance_interval_s=1",
             ],

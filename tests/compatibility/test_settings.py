@@ -1,90 +1,64 @@
-"""The settings of 0.2.0 keep their keys, variables and effect."""
+"""Each key that the previous release accepts still works, or is refused with its remedy."""
 
 from __future__ import annotations
 
-import json
 import re
-import tomllib
-from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
-from server.configuration import PROCESSES, configured, from_environment, from_flags, variable
-from serverlib.setting_aliases import alias_of
-
-RELEASED = tomllib.loads(Path(__file__).with_name("settings-0.2.0.toml").read_text())
-
-
-def current_settings(process):
-    return {alias_of(one.key) or one.key: one for one in PROCESSES[process]}
+from magnetar.setting import RawSetting
+from server.configuration import PROCESSES, configured, from_flags
+from tests.releases import COMMITS, git, skip_without_git
 
 
-def changed_values(process):
-    """Give each setting another value than its default."""
-    return {
-        key: default + (1 if isinstance(default, int) else 0.01)
-        for key, (default, _, _) in RELEASED[process].items()
+@pytest.mark.parametrize("process", ["broker", "bookie", "metadata"])
+def test_a_released_key_has_its_default_or_is_reported_as_outdated(process):
+    skip_without_git(COMMITS["0.6.0"])
+    page = git("show", f"{COMMITS['0.6.0']}:docs/reference/configuration.md").decode()
+    sections = {part.split()[0].lower(): part for part in re.split(r"^## ", page, flags=re.M)}
+    released = dict(re.findall(r"^\| `([\w.]+)` \| (.*?) \|", sections[process], re.M))
+    aliases = dict(re.findall(r"^\| `([\w.]+)` \| `([\w.]+)` \|", sections["aliases"], re.M))
+    current = {one.key: one.shown(one.default) for one in PROCESSES[process]}
+    kept = released.keys() & current.keys()
+    remedies = {key: "is no longer a setting, and can be deleted" for key in released.keys() - kept}
+    for key in aliases.keys() & released.keys():
+        remedies[aliases[key]] = remedies.get(key, f"was renamed; write {key} instead")
+
+    with pytest.raises(InvalidArgument) as refused:
+        configured(process, [RawSetting(key, 1, "file") for key in (*kept, *remedies)])
+
+    assert {key: current[key] for key in kept} == {key: released[key] for key in kept}
+    assert str(refused.value).splitlines()[1:] == [
+        f"  file: {key} {remedy}" for key, remedy in remedies.items()
+    ]
+
+
+def test_the_outdated_keys_of_all_sources_are_reported_together(tmp_path):
+    file = tmp_path / "magnetar.toml"
+    file.write_text("[standalone]\nrelays = 5\nbookie.repair.records_a_second = 5\n")
+    arguments = ["config", "show", "--config", str(file), "--set", "Read-Ahead-Entries=5"]
+    environment = {
+        "MAGNETAR_STANDALONE_BOOKIE_IDLE_MARK_S": "1",
+        "MAGNETAR_STANDALONE_PRODUCERS_A_TOPIC": "5",
     }
 
+    done = CliRunner().invoke(app, arguments, env=environment)
 
-@pytest.mark.parametrize("process", RELEASED)
-def test_each_key_names_a_setting_with_the_same_default_and_bounds(process):
-    current = current_settings(process)
-
-    assert RELEASED[process] == {
-        key: [current[key].default, current[key].minimum, current[key].maximum]
-        for key in RELEASED[process]
-    }
-
-
-@pytest.mark.parametrize("source", ["file", "environment", "flags"])
-@pytest.mark.parametrize("process", RELEASED)
-def test_every_key_sets_its_setting(process, source, tmp_path):
-    values, arguments, environment = changed_values(process), [], {}
-    if source == "file":
-        file = tmp_path / "magnetar.toml"
-        file.write_text(f"[{process}]\n" + "".join(f"{k} = {v}\n" for k, v in values.items()))
-        arguments = ["--config", str(file)]
-    elif source == "environment":
-        environment = {variable(process, key): str(value) for key, value in values.items()}
-    else:
-        arguments = [f"--set={key}={value}" for key, value in values.items()]
-
-    result = CliRunner().invoke(
-        app, ["config", "show", process, "--json", *arguments], env=environment
-    )
-
-    assert result.exit_code == 0, result.output
-    shown, current = json.loads(result.stdout), current_settings(process)
-    assert {key: shown[current[key].key]["value"] for key in values} == pytest.approx(values)
-    assert {key: shown[key]["value"] for key in values} == pytest.approx(values)
+    assert str(done.exception).splitlines() == [
+        "4 keys are outdated:",
+        f"  {file}, line 3: bookie.repair.records_a_second was renamed; write"
+        " bookie.repair.records_per_second instead",
+        "  MAGNETAR_STANDALONE_BOOKIE_IDLE_MARK_S: bookie.idle_mark_s is no longer a setting, and"
+        " can be deleted",
+        "  MAGNETAR_STANDALONE_PRODUCERS_A_TOPIC: producers_a_topic was renamed; write"
+        " MAGNETAR_STANDALONE_PRODUCERS_PER_TOPIC instead",
+        "  --set: read_ahead_entries is no longer a setting, and can be deleted",
+    ]
 
 
-def test_a_key_and_its_alias_must_agree_within_one_source():
-    agreeing = ["producers_a_topic=5", "producers_per_topic=5"]
-    assert configured("broker", from_flags(agreeing))["producers_per_topic"].value == 5
-
-    with pytest.raises(InvalidArgument, match="different values; keep only producers_per_topic"):
-        configured("broker", from_flags(["producers_per_topic=6", "producers_a_topic=5"]))
-
-
-def test_an_alias_has_the_precedence_of_its_source():
-    environment = from_environment("broker", {"MAGNETAR_BROKER_PRODUCERS_PER_TOPIC": "6"}, [])
-
-    found = configured("broker", environment, from_flags(["producers_a_topic=5"]))
-
-    assert found["producers_per_topic"].value == 5
-
-
-def test_an_error_names_the_key_as_it_was_written():
-    with pytest.raises(InvalidArgument, match="producers_a_topic must be from 1 to"):
-        configured("broker", from_flags(["producers_a_topic=0"]))
-
-
-def test_current_keys_use_standard_terms():
-    keys = [one.key for settings in PROCESSES.values() for one in settings]
-
-    assert [key for key in keys if re.search("_a_|most|patience|goodbye|parcel", key)] == []
+def test_one_outdated_key_is_reported_in_one_line():
+    with pytest.raises(InvalidArgument, match=r"^--set: goodbye_s is no longer a setting, .*d$"):
+        configured("broker", from_flags(["goodbye_s=5"]))

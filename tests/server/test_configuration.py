@@ -6,7 +6,6 @@ import gc
 import json
 import re
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -18,12 +17,9 @@ from bookie.limits import BookieLimits, ServerLimits
 from bookie.settings import BookieSettings
 from broker.settings import (
     AdministrationLimits,
-    BlockLimits,
     BrokerLimits,
     BrokerSettings,
-    ForwarderLimits,
     PullLimits,
-    QueueLimits,
 )
 from ledger.limits import BookieClientLimits, LedgerLimits
 from magnetar.cli.app import app
@@ -36,18 +32,17 @@ from server.configuration import (
     from_environment,
     from_flags,
     plain_key,
+    values_of,
     variable,
 )
 from tests.server.conftest import Started
 
 PAGE = Path(__file__).resolve().parents[2] / "docs/reference/configuration.md"
+MAX_SETTINGS = 165
 PARTS = (
     BrokerSettings,
     BrokerLimits,
-    BlockLimits,
     PullLimits,
-    ForwarderLimits,
-    QueueLimits,
     AdministrationLimits,
     LedgerLimits,
     BookieClientLimits,
@@ -104,16 +99,11 @@ async def test_a_server_takes_every_setting_of_the_page(
             BookieSettings: "bookie.",
             BookieLimits: "bookie.",
             ServerLimits: "bookie.connections.",
-            BlockLimits: "schedule_blocks.",
             AdministrationLimits: "administration.",
             PullLimits: "pull.",
-            ForwarderLimits: "forwarding.",
-            QueueLimits: "forwarding.",
             LedgerLimits: "ledger.",
             BookieClientLimits: "bookie_links.",
         }
-        if type(one) is BookieLimits:  # a small disk has shorter files
-            one = replace(one, file_bytes=settings["bookie.file_bytes"])
         assert with_settings(one, settings, prefixes.get(type(one), "")) == one
 
 
@@ -131,6 +121,32 @@ async def test_a_metadata_server_takes_every_setting_of_the_page(
         found = _living((MetadataLimits,), before)
 
     assert found == [with_settings(MetadataLimits(), settings)]
+
+
+def test_the_page_lists_few_settings() -> None:
+    """Make a new limit a plain field, unless an operator needs it."""
+    listed = [key for process in ("broker", "bookie", "metadata") for key in _on_page(process)]
+
+    assert 0 < len(listed) <= MAX_SETTINGS
+
+
+def test_current_keys_use_standard_terms() -> None:
+    keys = [one.key for settings in PROCESSES.values() for one in settings]
+
+    assert [key for key in keys if re.search("_a_|most|patience|goodbye|parcel", key)] == []
+
+
+def test_an_internal_limit_is_hidden_and_can_be_set_with_its_prefix() -> None:
+    flags = from_flags(["internal.ledger.max_stripe_entries=1"])
+    environment = {"MAGNETAR_STANDALONE_INTERNAL_BOOKIE_FILE_BYTES": "2 MiB"}
+
+    values = values_of(
+        configured("standalone", from_environment("standalone", environment, ()), flags)
+    )
+
+    assert with_settings(BrokerSettings("b1"), values).ledger.max_stripe_entries == 1
+    assert with_settings(BookieSettings("k1"), values, "bookie.").limits.file_bytes == 2 << 20
+    assert [key for key in _shown("standalone") if re.search("stripe|file_bytes", key)] == []
 
 
 def test_the_command_line_comes_before_the_environment_and_that_before_the_file() -> None:
@@ -171,6 +187,7 @@ def test_values_are_taken_as_people_write_them(written: str, value: float) -> No
     ("written", "error"),
     [
         ("topcis=5", r"--set: unknown setting 'topcis'; did you mean topics\?"),
+        ("read_ahead_entry=5", r"did you mean read_ahead_bytes\?"),
         ("wait_s=5", r"did you mean pull.wait_s\?"),
         ("topics=0", "--set: topics must be from 1 to 10,000,000, not 0"),
         ("load_timeout_s=2 h", "load_timeout_s must be from 1 s to 1 h, not 2 h"),

@@ -6,37 +6,46 @@ the timers that retry a move or a transaction, stay on.
 
 from __future__ import annotations
 
-from typing import TypeVar
+from dataclasses import replace
+from operator import attrgetter
+from typing import Any, TypeVar
 
 from bookie.settings import BookieSettings
 from broker.settings import BrokerSettings
-from magnetar.setting import settings_of, values_of, with_settings
 
 Settings = TypeVar("Settings", BrokerSettings, BookieSettings)
 
+HOUR_S = 3_600
+DAY_S = 24 * HOUR_S
 TIMERS = {
-    BrokerSettings: (
-        "maintenance_interval_s",
-        "topic_scan_interval_s",
-        "schedule_scan_interval_s",
-        "replication.scan_interval_s",
-        "relist_interval_s",
-        "offload.sweep_interval_s",
-        "idle_unload_s",
-        "exchanges.idle_s",
-        "forwarding.idle_timeout_s",
-        "gateway.producer_idle_s",
-        "kafka.idle_timeout_s",
-        "pull.idle_s",
-    ),
-    BookieSettings: ("gc_interval_s",),
+    BrokerSettings: {
+        "limits.maintenance_interval_s": HOUR_S,
+        "limits.topic_scan_interval_s": 30 * DAY_S,
+        "limits.schedule_scan_interval_s": HOUR_S,
+        "limits.replication.scan_interval_s": HOUR_S,
+        "limits.relist_interval_s": DAY_S,
+        "limits.idle_unload_s": 30 * DAY_S,
+        "limits.pull.idle_s": HOUR_S,
+        "offload.sweep_interval_s": 30 * DAY_S,
+        "exchanges.idle_s": HOUR_S,
+        "forwarding.idle_timeout_s": HOUR_S,
+        "gateway.producer_idle_s": HOUR_S,
+        "kafka.idle_timeout_s": DAY_S,
+    },
+    BookieSettings: {"gc_interval_s": DAY_S},
 }
-_DECLARED = {kind: {setting.key: setting for setting in settings_of(kind)} for kind in TIMERS}
 
 
 def without_default_timers(settings: Settings) -> Settings:
-    """Raise each timer that still has its default to its maximum, which is an hour or more."""
-    values = dict(values_of(settings))
-    timers = [_DECLARED[type(settings)][key] for key in TIMERS[type(settings)]]
-    unset = {timer.key: timer.maximum for timer in timers if values[timer.key] == timer.default}
-    return with_settings(settings, unset)
+    """Raise each timer that still has its default to an hour or more."""
+    defaults = type(settings)("any")
+    for path, off_s in TIMERS[type(settings)].items():
+        if attrgetter(path)(settings) == attrgetter(path)(defaults):
+            settings = _replaced(settings, path, off_s)
+    return settings
+
+
+def _replaced(settings: Any, path: str, value: float) -> Any:
+    name, _, rest = path.partition(".")
+    new = _replaced(getattr(settings, name), rest, value) if rest else value
+    return replace(settings, **{name: new})

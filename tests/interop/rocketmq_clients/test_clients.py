@@ -19,7 +19,7 @@ from tests.interop.rocketmq_clients.programs import WAIT_S, Program
 
 __all__ = ["made"]
 
-SETTINGS = ("max_attempts=3", "retry_delay_s=1", "check_after_s=1", "check_interval_s=0.2")
+SETTINGS = ("max_attempts=3", "retry_delay_s=1", "check_after_s=1")
 GROUP_POLICIES = {
     "rocketmq_group_order": "free-*:none,strict-*:fifo",
     "rocketmq_group_start": "late:latest",
@@ -32,6 +32,7 @@ _topics = count()
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     options = [f"--set=rocketmq.{one}" for one in SETTINGS]
+    options.append("--set=internal.rocketmq.check_interval_s=0.2")
     folder = tmp_path_factory.mktemp("cluster")
     with ProcessCluster(folder, rocketmq=True, broker_options=options) as one:
         with Client(one.service_url) as sdk:

@@ -32,11 +32,11 @@ pytestmark = [pytest.mark.extended, pytest.mark.timeout(600)]
 PAYLOADS = [b"%05d" % number * 2_000 for number in range(300)]
 ACKNOWLEDGED = 5
 WAIT_S = 90
-SMALL_PARTS = ("--set=offload.block_bytes=32768", "--set=topic_page_ledgers=10")
+SMALL_PARTS = ("--set=internal.offload.block_bytes=32768", "--set=internal.topic_page_ledgers=10")
 EAGER = [
     f"--set={one}"
     for one in (
-        "gc_interval_s=0.1",
+        "internal.gc_interval_s=0.1",
         "repair.check_interval_s=0.1",
         "repair.audit_interval_s=1",
         "repair.lost_after_s=1",

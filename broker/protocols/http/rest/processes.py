@@ -30,7 +30,6 @@ from magnetar.errors import InvalidArgument, NotOwner, ResourceNotFound, TopicNo
 from magnetar.setting import values_of
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration, leader_of
-from serverlib.setting_aliases import with_aliases
 
 ROUTES: Final = RouteTable()
 BUNDLE: Final = "_".join(BOUNDARIES)
@@ -105,7 +104,7 @@ async def _ready(call: Call) -> str:
 @ROUTES.add("GET", "/admin/v2/brokers/configuration/runtime", ops.ANY_ROLE)
 async def _configuration(call: Call) -> dict[str, str]:
     """Get the effective settings of this broker."""
-    return with_aliases({key: str(value) for key, value in values_of(call.broker.settings)})
+    return {key: str(value) for key, value in values_of(call.broker.settings)}
 
 
 @ROUTES.add("GET", "/admin/v2/brokers/configuration/values", ops.ANY_ROLE)

@@ -44,16 +44,13 @@ def show(
 ) -> None:
     """Print each setting with its value and source.
 
-    This reads the same files and environment variables as the server would.
+    This reads the same files and environment variables as the server would, and reports the same
+    errors.
     """
     load_server_packages()
     rows = [*_rows(_as_started(context, process), process, changes)]
     if output.structured:
-        from serverlib.setting_aliases import with_aliases
-
-        values = {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows}
-        # Copy the values, or YAML would print aliases as references.
-        dump(output, {key: {**value} for key, value in with_aliases(values).items()})
+        dump(output, {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows})
     else:
         table([{key: row[key] for key in ("key", "value", "from")} for row in rows], "")
 
