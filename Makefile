@@ -13,7 +13,7 @@ install = PYTHON="$(PYTHON)" scripts/setup
 # The set-up compiles no library, so Python must keep what it compiles at the first import.
 unexport PYTHONDONTWRITEBYTECODE
 # Servers that start together would each compile the same modules.
-compile = $(python) -m compileall -q $(packages) && $(python) -c 'import magnetar.cli.app, server.parts'
+compile = $(python) -m compileall -q $(packages) && $(python) -c 'import magnetar.cli.app, server.commands.tree, server.parts'
 # With `loadfile`, pytest-xdist can wait forever after it has replaced a crashed worker.
 by_file := --dist loadfile --max-worker-restart 0
 

@@ -1012,7 +1012,7 @@ class LdapSettings:
 
 @dataclass(frozen=True, slots=True)
 class AccessSettings:
-    """The access control options. `magnetar.cli.operating.access_options` describes each one."""
+    """The access control options. `server.commands.access_options` describes each one."""
 
     mode: AccessControlMode = AccessControlMode.OFF
     token_key: str = ""

@@ -1,11 +1,11 @@
 """Assembles the other packages into server processes, and starts and stops their components in
 order.
 
-Only the command line imports this package. The servers' options are defined in
-`magnetar.cli.operating.servers`.
+No other package imports this one. The command line loads `server.commands` by name.
 
 Modules, in reading order:
 
+- `commands`: the commands that run servers and their tools, with their options
 - `parts`: starts a broker or a standalone server; read `serve_standalone` first for an overview
 - `storage_parts`: starts a bookie or a metadata server
 - `process`: the event loop, signals and exit of a process

@@ -38,7 +38,7 @@ class ObjectStores:
 
     @classmethod
     def of(cls, options: Mapping[str, Any], *, create_folders: bool = False) -> ObjectStores:
-        """Open the stores of `magnetar.cli.operating.store_options`, without a request to them.
+        """Open the stores of `server.commands.store_options`, without a request to them.
 
         A bucket for backups without an endpoint of its own gets its missing options from the
         object store. Raises InvalidArgument.

@@ -125,7 +125,7 @@ class Security:
 
 
 def access_settings(options: Mapping[str, Any]) -> AccessSettings:
-    """Build access settings from the options in `magnetar.cli.operating.access_options`."""
+    """Build access settings from the options in `server.commands.access_options`."""
 
     def repeated(name: str) -> tuple[str, ...]:
         return tuple(options[name] or ())

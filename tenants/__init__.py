@@ -29,6 +29,7 @@ Modules, in reading order:
 - `ended_sessions`: remembers who has signed out of the console
 - `passwords`: hashes their passwords
 - `secret_cipher`: encrypts the secrets of their access keys
+- `users_file`: the password file of `--users-file`, and its Argon2 hashes
 - `imported_hashes`: checks the password hashes of other systems
 - `exported_hashes`: a user's passwords as one text, for another cluster
 - `topic_policy_watches`: reads and watches the policies of single topics

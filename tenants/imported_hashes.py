@@ -54,7 +54,7 @@ def matcher_of(hashed: str) -> Matcher:
 
 
 def _argon2(found: re.Match[str]) -> Matcher | None:
-    from magnetar.users import matches  # loads Argon2's library
+    from tenants.users_file import matches  # loads Argon2's library
 
     kib, passes, lanes = map(int, found.groups()[:3])
     for part in found.groups()[3:]:

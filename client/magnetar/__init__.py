@@ -41,7 +41,7 @@ Shared with the servers:
 - `entry`: the format of messages on the wire and on disk.
 - `wire`: the gRPC protocol.
 - `runtime`: interfaces for time, network and disk, which tests replace with simulated ones.
-- `identity`, `tokens`, `users`: authentication providers, JSON Web Tokens and the users file.
+- `identity`, `tokens`: authentication providers and JSON Web Tokens.
 - `authorization`: the interface of a custom authorization provider.
 - `setting`, `quantity`: server settings, and the parsing of durations and sizes.
 - `ids`: the types of ledger, entry, bookie and broker ids.

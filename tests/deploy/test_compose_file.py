@@ -10,8 +10,8 @@ import yaml
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.operating import cluster_tools
-from magnetar.cli.operating.store_options import STORE_OPTIONS
+from server.commands import cluster_tools
+from server.commands.store_options import STORE_OPTIONS
 from tests.deploy.compose_file import DEPLOY, FILE, SERVICES
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from magnetar.cli.operating.servers import USUAL_PORTS
+from server.commands.servers import USUAL_PORTS
 from tests.server.processes import discard_log, wait_until_ready
 
 INSTALLING_LIMIT_S = 600

@@ -17,9 +17,7 @@ Started = Callable[[], AbstractAsyncContextManager[str]]
 def started(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Started]:
     """Runs a server's command up to where its process would begin."""
     made: list[Started] = []
-    monkeypatch.setattr(
-        "magnetar.cli.operating.servers._prepare_process", lambda _level, _format: None
-    )
+    monkeypatch.setattr("server.commands.servers._prepare_process", lambda _level, _format: None)
     monkeypatch.setattr("server.process.run", made.append)
 
     def command(*arguments: str) -> Started:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli.operating.servers import USUAL_PORTS
+from server.commands.servers import USUAL_PORTS
 from tests.conftest import REPOSITORY
 from tests.server.network_namespace import inside_namespace
 from tests.server.processes import discard_log, magnetar, process, wait_until_ready

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import typer
 
-from magnetar.cli.operating.access_options import ACCESS_OPTIONS
 from magnetar.errors import InvalidArgument
 from server.cluster_commands import initialize_metadata
+from server.commands.access_options import ACCESS_OPTIONS
 from server.local.ports import LOOPBACK, free_port
 from server.security import Security
 from tests.server.conftest import Started

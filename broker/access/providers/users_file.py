@@ -13,7 +13,7 @@ from broker.settings import AuthenticationLimits
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.small_files import ReloadedFile
-from magnetar.users import hash_of, matches, normalized, read_users
+from tenants.users_file import hash_of, matches, normalized, read_users
 
 
 class UsersFileProvider(PasswordProvider):

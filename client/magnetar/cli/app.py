@@ -15,6 +15,7 @@ from magnetar import __version__, errors
 from magnetar.abridge import abridged
 from magnetar.cli import completion, contexts, credentials
 from magnetar.cli.admin import group as admin
+from magnetar.cli.command_table import CommandTable
 from magnetar.cli.from_kafka import commands as from_kafka
 from magnetar.cli.help_pages import TaskGroup, prepare_help
 from magnetar.cli.messaging import (
@@ -30,19 +31,7 @@ from magnetar.cli.messaging import (
     trace,
     worker,
 )
-from magnetar.cli.operating import (
-    backup,
-    config,
-    doctor,
-    ledger_tools,
-    local,
-    restore,
-    token,
-    users,
-)
-from magnetar.cli.operating.cluster_tools import add_cluster_tools
-from magnetar.cli.operating.offline_tools import add_offline_tools
-from magnetar.cli.operating.servers import add_servers
+from magnetar.cli.operating import doctor, token
 from magnetar.cli.options import DEFAULT_URL
 from magnetar.cli.parsing.bash_words import whole_words
 from magnetar.cli.parsing.empty_names import refuse_empty_names
@@ -92,6 +81,10 @@ class Commands(TaskGroup):
         "Create credentials": ("token", "users"),
         "Back up and restore": ("backup", "restore", "metadata export", "metadata import"),
     }
+
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self.commands = CommandTable(self.commands)
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command, with Typer's expansion of `*`, `~` and `$` on Windows turned off."""
@@ -220,19 +213,10 @@ app.add_typer(perf.app, name="perf")
 app.command("export")(resources.export)
 app.command("apply")(resources.apply)
 app.command("doctor")(doctor.doctor)
-app.add_typer(backup.app, name="backup")
 app.add_typer(admin.app, name="admin")
-app.add_typer(config.app, name="config")
 app.add_typer(contexts.app, name="context")
 app.add_typer(from_kafka.app, name="from-kafka")
 app.add_typer(token.app, name="token")
-app.add_typer(users.app, name="users")
-app.add_typer(local.app, name="local")
-add_servers(app)
-add_cluster_tools(app)
-add_offline_tools(app)
-app.command("restore")(restore.restore)
-app.add_typer(ledger_tools.app, name="ledger")
 
 
 def _log_retries() -> None:

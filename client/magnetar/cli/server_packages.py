@@ -1,9 +1,9 @@
-"""Makes the server packages importable, in server processes only.
+"""Makes the server packages importable, for the commands of servers only.
 
 These packages have generic names (`broker`, `metadata`, `server`) that applications also use for
-their own modules. They are therefore installed in a folder inside `magnetar`, and only a server
-process puts that folder on its import path. In a source checkout, the packages are in the
-repository's root.
+their own modules. They are therefore installed in a folder inside `magnetar`, and only a process
+that needs such a command puts that folder on its import path. In a source checkout, the packages
+are in the repository's root.
 """
 
 from __future__ import annotations
@@ -39,18 +39,16 @@ _REFUSAL: Final = "==0+"
 
 
 def load_server_packages() -> None:
-    """Make `SERVER_PACKAGES` importable in this process and its children.
-
-    Raises `NotSupported` if only the client's libraries are installed.
-    """
-    require_libraries()
+    """Make `SERVER_PACKAGES` importable in this process and its children."""
     for name, module in list(sys.modules.items()):
         # Evict another module of the same name. Whoever imported it keeps its reference.
         if name.partition(".")[0] in SERVER_PACKAGES and not _is_ours(module):
             del sys.modules[name]
-    sys.path.insert(0, str(FOLDER))
-    inherited = os.environ.get("PYTHONPATH")
-    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(FOLDER), inherited)))
+    if sys.path[:1] != [str(FOLDER)]:
+        sys.path.insert(0, str(FOLDER))
+    inherited = os.environ.get("PYTHONPATH", "")
+    if inherited.partition(os.pathsep)[0] != str(FOLDER):
+        os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (str(FOLDER), inherited)))
 
 
 def require_libraries(*names: str) -> None:

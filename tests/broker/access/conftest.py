@@ -15,7 +15,7 @@ from tests.support.cluster import InProcessCluster
 def cheap_hashes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hash the passwords of a users file with Argon2's lowest cost."""
     hasher = PasswordHasher(time_cost=1, memory_cost=8, parallelism=1)
-    monkeypatch.setattr("magnetar.users.PasswordHasher", lambda: hasher)
+    monkeypatch.setattr("tenants.users_file.PasswordHasher", lambda: hasher)
 
 
 @pytest.fixture

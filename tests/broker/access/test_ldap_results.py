@@ -9,10 +9,10 @@ from typer.testing import CliRunner
 
 from broker.access.providers.ldap import LdapProvider, exceptions
 from broker.settings import AuthenticationLimits, LdapSettings
-from magnetar.cli.operating.access_options import ACCESS_OPTIONS
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.errors import ConnectionFailed, Unauthorized
 from magnetar.identity import Credentials
+from server.commands.access_options import ACCESS_OPTIONS
 
 ALICE = {"type": "searchResEntry", "dn": "uid=alice,o=x", "raw_attributes": {"uid": [b"alice"]}}
 

@@ -28,7 +28,7 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials
 from magnetar.runtime.clock import SystemClock
 from magnetar.tokens import Key
-from magnetar.users import read_users
+from tenants.users_file import read_users
 from tests.broker.access.guarded import (
     KEY,
     ORDERS,

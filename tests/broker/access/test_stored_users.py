@@ -34,12 +34,12 @@ from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.identity import Credentials, Identity
 from magnetar.mqtt_filters import filter_grant_topic
 from magnetar.runtime.clock import SystemClock
-from magnetar.users import hash_of
 from metadata import paths
 from metadata.levels import LEVEL
 from server.tools.metadata_transfer import _read_all
 from tenants.imported_hashes import matcher_of
 from tenants.users import UserAdministration, UserCache
+from tenants.users_file import hash_of
 from tests.broker.access.guarded import KEY, ORDERS, access, bearer, client, get, prepare
 from tests.broker.access.passwords import MOSQUITTO_6, PATIENT, role_of
 from tests.broker.protocols.amqp import raw as amqp

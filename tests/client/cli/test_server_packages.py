@@ -8,10 +8,13 @@ import sys
 from pathlib import Path
 
 import pytest
+import typer
 
 from magnetar.cli import server_packages
+from magnetar.cli.command_table import SERVER_COMMANDS
 from magnetar.cli.server_packages import FOLDER, SERVER_PACKAGES
 from magnetar.errors import NotSupported
+from server.commands import tree
 
 LIMIT_S = 60
 
@@ -43,11 +46,37 @@ def foreign_modules(tmp_path: Path) -> Path:
 
 
 def test_a_command_of_clients_imports_no_server_package(foreign_modules: Path) -> None:
-    code = f"import sys, magnetar.cli.app; print(*{set(SERVER_PACKAGES)} & sys.modules.keys())"
+    (foreign_modules / "all.toml").write_text("[broker]\nrelays = 5\n[local.start]\nbrokers = 1\n")
+    code = (
+        "import sys; from magnetar.cli.app import app; path = [*sys.path];"
+        " app(['--config', 'all.toml', 'worker', '--help'], standalone_mode=False);"
+        f" print('found:', *{set(SERVER_PACKAGES)} & sys.modules.keys(), sys.path == path)"
+    )
 
     done = run(foreign_modules, "-c", code)
 
-    assert (done.returncode, done.stdout.split()) == (0, []), done.stderr
+    assert done.stdout.endswith("\nfound: True\n"), done.stderr
+
+
+def test_the_help_lists_the_commands_of_servers_without_their_libraries(
+    foreign_modules: Path,
+) -> None:
+    code = (
+        "import sys; from magnetar.cli.app import app; app(['--help'], standalone_mode=False);"
+        f" print('found:', *(x for x in sys.modules if x.split('.')[0] in {SERVER_PACKAGES}))"
+    )
+
+    done = run(foreign_modules, "-c", code)
+
+    page, _, modules = done.stdout.partition("found:")
+    assert "standalone" in page and "bookie scan" in page, done.stderr
+    assert [one for one in modules.split() if not one.startswith("server.commands")] == ["server"]
+
+
+def test_each_command_of_servers_is_known_by_name() -> None:
+    names = typer.main.get_group(tree.app).commands
+
+    assert {name.split()[0] for name in names} == {*SERVER_COMMANDS}
 
 
 @pytest.mark.extended
@@ -99,7 +128,7 @@ def test_missing_libraries_of_servers_are_named_with_what_installs_them(
     monkeypatch.setattr(server_packages, "requires", lambda _name: wanted)
 
     with pytest.raises(NotSupported) as refused:
-        server_packages.load_server_packages()
+        server_packages.require_libraries()
 
     assert str(refused.value).endswith(f"{sys.executable} -m pip install 'not.there<2,>=1'")
 

@@ -11,10 +11,10 @@ import typer
 from typer.testing import CliRunner
 
 from magnetar.cli.app import app
-from magnetar.cli.operating import cluster_tools, local_context
-from magnetar.cli.operating.log_tail import print_logs
 from magnetar.cli.saved_contexts import URL_VARIABLE, SavedContexts
 from magnetar.errors import InvalidArgument, NotSupported, ResourceInUse
+from server.commands import cluster_tools, local_context
+from server.commands.log_tail import print_logs
 from server.local import detached, download, zookeeper
 from server.local.cluster import LocalCluster, StartOptions
 from server.local.commands import READY, Server

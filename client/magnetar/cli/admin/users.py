@@ -16,7 +16,7 @@ from magnetar.admin.definitions import User
 from magnetar.cli.admin.arguments import IfNotExists, administration, creating
 from magnetar.cli.admin.user_files import users_in
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.users import read_password
+from magnetar.cli.new_password import read_password
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.printing import dump, report_result, table
 from magnetar.errors import InvalidArgument, ResourceExists

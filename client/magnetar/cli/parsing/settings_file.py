@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import typer
 
+from magnetar.cli.command_table import CommandTable
 from magnetar.cli.messaging.lines import read_text
 from magnetar.cli.parsing.words import canonical_spelling
 from magnetar.setting import RawSetting
@@ -87,7 +88,10 @@ class SettingsFile:
         found: dict[str, Any] = {}
         for key, value in table.items():
             part, option = canonical_spelling(key), canonical_spelling(key).replace("-", "_")
-            if part in parts and isinstance(value, dict):
+            is_table = isinstance(value, dict)
+            if is_table and isinstance(parts, CommandTable) and parts.would_load(part):
+                continue  # a client's command is running, which must not import server packages
+            if is_table and part in parts:
                 found[part] = self._known(parts[part], value, (*path, _plain(key)))
             elif option in options:
                 repeated = getattr(options[option], "multiple", False)
@@ -96,7 +100,7 @@ class SettingsFile:
                 given = self._flat(value, (*path, _plain(key)))
                 self._settings.setdefault(path[-1], []).extend(given)
             else:
-                lost = not path and not isinstance(value, dict)
+                lost = not path and not is_table
                 hint = "; keys belong in a table such as [broker]" if lost else ""
                 raise typer.BadParameter(self._unknown(key, {*parts, *options}, path) + hint)
         return found

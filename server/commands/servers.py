@@ -1,8 +1,4 @@
-"""The options of the server commands. The package `server` implements the servers.
-
-The server packages are imported only when a server command runs. That keeps `magnetar --help` fast.
-It also avoids name clashes with an application's own `broker` or `server` module.
-"""
+"""The commands of the servers. `server.parts` and `server.storage_parts` run the servers."""
 
 from __future__ import annotations
 
@@ -14,10 +10,15 @@ from typing import Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.access_options import ACCESS_OPTIONS, SECRETS_KEY, require_access_choice
 from magnetar.cli.operating.option_groups import with_options
-from magnetar.cli.operating.store_options import STORE_OPTIONS
-from magnetar.cli.operating.tls_options import (
+from magnetar.cli.options import LogFormat, LogLevel
+from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
+from magnetar.cli.parsing.settings_file import use_file
+from magnetar.cli.parsing.units import in_unit
+from magnetar.cli.server_packages import require_libraries
+from server.commands.access_options import ACCESS_OPTIONS, SECRETS_KEY, require_access_choice
+from server.commands.store_options import STORE_OPTIONS
+from server.commands.tls_options import (
     ALLOW_OPEN_METADATA,
     CERTIFICATE_OPTIONS,
     METADATA_CREDENTIALS,
@@ -25,11 +26,6 @@ from magnetar.cli.operating.tls_options import (
     TLS_OPTIONS,
     TLS_PORT,
 )
-from magnetar.cli.options import LogFormat, LogLevel
-from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
-from magnetar.cli.parsing.settings_file import use_file
-from magnetar.cli.parsing.units import in_unit
-from magnetar.cli.server_packages import load_server_packages
 
 LOOPBACK = "127.0.0.1"
 USUAL_PORTS = {"pulsar": 6655, "kafka": 9092, "amqp": 5672, "mqtt": 1883, "rocketmq": 8081}
@@ -200,12 +196,12 @@ cluster_commands = typer.Typer(help="Prepare, check and change a cluster.", no_a
 
 
 def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
-    """Load the server packages, configure logging and disable garbage collection.
+    """Check the libraries, configure logging and disable garbage collection.
 
     Garbage collection during start-up would waste time, because the objects created then live as
     long as the process. `server.process` enables collection again once the server is running.
     """
-    load_server_packages()
+    require_libraries()
     from server.logs import configure_logging
 
     configure_logging(log_level, log_format=log_format)
@@ -467,7 +463,7 @@ def initialize(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Create a new cluster's metadata. If the cluster exists, only set the given policies."""
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from magnetar.cli.printing import dump, record
@@ -495,7 +491,7 @@ def rotate_key(
     ] = 30.0,
 ) -> None:
     """Replace the cluster's secret key without a restart."""
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.cluster_commands import rotate_cluster_key
@@ -523,7 +519,7 @@ def protect(
     Only the cluster's own ZooKeeper users keep access. All brokers and bookies must already run
     with --metadata-credentials.
     """
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.cluster_commands import protect_metadata

@@ -1,6 +1,6 @@
 """The brokers' users file, which has a line `NAME:HASH` for each user.
 
-The hash is an Argon2 hash of the password. This module needs the server dependencies.
+The hash is an Argon2 hash of the password.
 """
 
 from __future__ import annotations

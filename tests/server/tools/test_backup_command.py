@@ -40,7 +40,7 @@ def offline(*words):
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    monkeypatch.setattr("magnetar.cli.operating.backup.POLL_S", 0.005)
+    monkeypatch.setattr("server.commands.backup.POLL_S", 0.005)
     monkeypatch.setattr("ledger.backup.runner.PROGRESS_INTERVAL_S", 0.005)
     stack, folder = AsyncExitStack(), tmp_path / "my store"
     folder.mkdir()

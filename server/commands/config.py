@@ -9,10 +9,10 @@ from typing import Annotated, Any
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.servers import Changes, ConfigFile, settings_of
 from magnetar.cli.parsing.option_sources import add_value_source, place_of
 from magnetar.cli.printing import dump, table
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
+from server.commands.servers import Changes, ConfigFile, settings_of
 
 app = typer.Typer(help="Show the settings of servers.", no_args_is_help=True)
 
@@ -47,7 +47,7 @@ def show(
     This reads the same files and environment variables as the server would, and reports the same
     errors.
     """
-    load_server_packages()
+    require_libraries()
     rows = [*_rows(_as_started(context, process), process, changes)]
     if output.structured:
         dump(output, {row["key"]: {"value": row["plain"], "from": row["from"]} for row in rows})

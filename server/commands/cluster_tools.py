@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING, Annotated, TypeVar
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating import local_context
 from magnetar.cli.operating.option_groups import with_options
-from magnetar.cli.operating.servers import METADATA_HELP, cluster_commands
-from magnetar.cli.operating.store_options import OBJECT_STORE_OPTIONS
-from magnetar.cli.operating.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 from magnetar.cli.printing import counted, dump, plain, table
 from magnetar.cli.saved_contexts import selected_context
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
 from magnetar.ids import BookieId
+from server.commands import local_context
+from server.commands.servers import METADATA_HELP, cluster_commands
+from server.commands.store_options import OBJECT_STORE_OPTIONS
+from server.commands.tls_options import CERTIFICATE_OPTIONS, METADATA_CREDENTIALS
 
 if TYPE_CHECKING:
     from server.tools.connection import Cluster
@@ -70,7 +70,7 @@ def health(
     context: typer.Context, metadata: ClusterMetadata = "", output: OutputFormat = Format.TABLE
 ) -> None:
     """Show the cluster's problems and their remedies. The exit status is 1 if there are any."""
-    load_server_packages()
+    require_libraries()
     from server.tools.health import health
 
     found = run_tool(context, health, any_release=True)
@@ -122,7 +122,7 @@ def fsck(
     """Read and check every copy of every ledger. The exit status is 1 if a problem remains."""
     if deep and not context.params["object_store"]:
         raise typer.BadParameter("--deep needs the brokers' --object-store")
-    load_server_packages()
+    require_libraries()
     from server.tools.connection import objects_of
     from server.tools.fsck import fsck
 
@@ -153,7 +153,7 @@ def decommission(
 
     Copying continues if you interrupt this command.
     """
-    load_server_packages()
+    require_libraries()
     from server.tools import decommission as tool
 
     name = BookieId(bookie)

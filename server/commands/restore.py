@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from magnetar.cli.operating.cluster_tools import with_credentials
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.progress import Progress
-from magnetar.cli.operating.servers import MetadataUrl
-from magnetar.cli.operating.store_options import ARGUMENT_OPTIONS, BackupStore
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, line, size, when
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
+from server.commands.cluster_tools import with_credentials
+from server.commands.servers import MetadataUrl
+from server.commands.store_options import ARGUMENT_OPTIONS, BackupStore
 
 if TYPE_CHECKING:
     from server.tools.restore import Backup, RestoreCommand
@@ -85,7 +85,7 @@ def restore(
     """
     if data and source_of(context, "metadata") == "COMMANDLINE":
         context.fail("Give --data or --metadata, not both.")
-    load_server_packages()
+    require_libraries()
     import uvloop
 
     from server.tools.restore import DAMAGE, RestoreCommand

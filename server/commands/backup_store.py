@@ -11,11 +11,11 @@ from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.option_groups import with_options
 from magnetar.cli.operating.progress import Progress
-from magnetar.cli.operating.store_options import ARGUMENT_OPTIONS, BackupStore, without_secret
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, dump, line, size, table, when
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
+from server.commands.store_options import ARGUMENT_OPTIONS, BackupStore, without_secret
 
 if TYPE_CHECKING:
     from ledger.backup.manifest import Summary
@@ -83,7 +83,7 @@ def list_backups(
 
 
 def _stored(context: typer.Context) -> BackupList:
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.tools.stored_backups import repository_of
@@ -111,7 +111,7 @@ def verify(
     \b
     magnetar backup verify /mnt/backups
     """
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     summary, flaws, is_marked = asyncio.run(_verified(context))

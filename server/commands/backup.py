@@ -10,9 +10,7 @@ import typer
 
 from magnetar.cli.connected import connected
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.backup_store import list_backups, verify
 from magnetar.cli.operating.progress import Progress
-from magnetar.cli.operating.restore_topic import restore_status, restore_topic
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import counted, dump, record, size, when
@@ -23,6 +21,8 @@ from magnetar.errors import (
     OperationTimeout,
     ResourceNotFound,
 )
+from server.commands.backup_store import list_backups, verify
+from server.commands.restore_topic import restore_status, restore_topic
 
 if TYPE_CHECKING:
     from magnetar.admin.backup_values import BackupRun

@@ -8,10 +8,10 @@ from typing import Annotated
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.cluster_tools import with_credentials
-from magnetar.cli.operating.servers import MetadataUrl, cluster_commands
 from magnetar.cli.printing import counted, dump, plain, size, table
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
+from server.commands.cluster_tools import with_credentials
+from server.commands.servers import MetadataUrl, cluster_commands
 
 StoppedFolder = Annotated[
     Path | None,
@@ -28,7 +28,7 @@ def scan(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Check a stopped bookie's log files. The exit status is 1 if one is damaged."""
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.tools.log_scan import scan_folder
@@ -59,7 +59,7 @@ def export(
     metadata: MetadataUrl = "",
 ) -> None:
     """Save a stopped cluster's metadata to a file."""
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.tools.export_file import Nodes, write_export
@@ -87,7 +87,7 @@ def import_(
     ] = 1,
 ) -> None:
     """Load exported metadata into an empty store. If interrupted, run the command again."""
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.tools.export_file import read_export
@@ -111,7 +111,7 @@ def mark_restored(
 
     Topics then continue at higher offsets, so that no offset is used again.
     """
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from magnetar.runtime.clock import SystemClock
@@ -133,7 +133,7 @@ def suspend_expiry(
 
     It sets the cluster's policy expiry_suspended, so that old messages stay.
     """
-    load_server_packages()
+    require_libraries()
     import asyncio
 
     from server.tools import metadata_transfer

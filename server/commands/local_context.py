@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from magnetar.cli.saved_contexts import URL_VARIABLE, SavedContexts
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import MagnetarError
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ def release(folder: Folder, *, remove: bool) -> str:
 
 def metadata_url(name: str) -> str:
     """Return the metadata URL of the local cluster that saved this context, or ""."""
-    load_server_packages()
+    require_libraries()
     from server.local.folder import Folder
 
     with suppress(MagnetarError, OSError):  # the context is not that of a local cluster

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import os
-import sys
-from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from magnetar.cli.new_password import read_password
 from magnetar.cli.printing import note
 from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.file_sync import sync_file
-from magnetar.runtime.small_files import decoded, text_of
+from magnetar.runtime.small_files import text_of
 
 File = Annotated[
     Path,
@@ -44,7 +43,7 @@ def set_password(name: Name, file: File) -> None:
     \b
     magnetar users set alice --file users.txt
     """
-    from magnetar.users import hash_of, name_in, normalized
+    from tenants.users_file import hash_of, name_in, normalized
 
     name = normalized(name)
     if not name or name_in(name) != name or not name.isprintable():
@@ -59,7 +58,7 @@ def set_password(name: Name, file: File) -> None:
 @app.command()
 def delete(name: Name, file: File) -> None:
     """Remove a user."""
-    from magnetar.users import normalized, read_users
+    from tenants.users_file import normalized, read_users
 
     if normalized(name) not in read_users(file):
         raise InvalidArgument(f"{file} has no user {name!r}")
@@ -70,20 +69,10 @@ def delete(name: Name, file: File) -> None:
 @app.command("list")
 def list_users(file: File) -> None:
     """Print the names of the users."""
-    from magnetar.users import read_users
+    from tenants.users_file import read_users
 
     for name in read_users(file):
         typer.echo(name)
-
-
-def read_password() -> str:
-    """Read a new password from a prompt, or from stdin if that is not a terminal."""
-    if sys.stdin.isatty():
-        return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
-    with suppress(UnicodeDecodeError):
-        if password := decoded(sys.stdin.buffer.read()).rstrip("\r\n"):
-            return password
-    raise InvalidArgument("the password on stdin is empty or not valid UTF-8")
 
 
 def _replace(file: Path, name: str, lines: list[str]) -> None:
@@ -119,7 +108,7 @@ def _replace(file: Path, name: str, lines: list[str]) -> None:
 
 
 def _other_lines(file: Path, name: str) -> list[str]:
-    from magnetar.users import name_in, read_users
+    from tenants.users_file import name_in, read_users
 
     read_users(file)  # refuses a file of another kind
     return [line for line in text_of(file).splitlines() if name_in(line) != name]

@@ -13,12 +13,12 @@ import typer
 
 from magnetar.cli.admin.arguments import Yes, confirm
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating import local_context
-from magnetar.cli.operating.log_tail import print_logs
-from magnetar.cli.operating.servers import LOOPBACK, USUAL_PORTS
 from magnetar.cli.printing import dump, record, table
-from magnetar.cli.server_packages import load_server_packages
+from magnetar.cli.server_packages import require_libraries
 from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
+from server.commands import local_context
+from server.commands.log_tail import print_logs
+from server.commands.servers import LOOPBACK, USUAL_PORTS
 
 if TYPE_CHECKING:
     from server.local.cluster import LocalCluster
@@ -78,7 +78,7 @@ def _report(verb: str, servers: Sequence[Server]) -> None:
 def _opened(name: str) -> Iterator[Folder]:
     if sys.platform == "win32":
         raise NotSupported("servers do not run on Windows; use WSL or Docker")
-    load_server_packages()
+    require_libraries()
     from server.local.folder import Folder
     from server.local.processes import ProcessFailed
 

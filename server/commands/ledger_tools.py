@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
-from magnetar.cli.operating.cluster_tools import (
+from magnetar.cli.printing import dump, plain, readable, record, table, when
+from magnetar.cli.server_packages import require_libraries
+from magnetar.ids import LedgerId
+from server.commands.cluster_tools import (
     print_report,
     run_tool,
     with_credentials,
     with_store,
 )
-from magnetar.cli.operating.servers import MetadataUrl
-from magnetar.cli.printing import dump, plain, readable, record, table, when
-from magnetar.cli.server_packages import load_server_packages
-from magnetar.ids import LedgerId
+from server.commands.servers import MetadataUrl
 
 if TYPE_CHECKING:
     from server.tools.connection import Cluster
@@ -39,7 +39,7 @@ def inspect(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Show a ledger's topic, state, length and bookies."""
-    load_server_packages()
+    require_libraries()
     from server.tools import ledgers
 
     found = run_tool(context, lambda cluster: ledgers.inspect(cluster, LedgerId(ledger)))
@@ -66,7 +66,7 @@ def verify(
     output: OutputFormat = Format.TABLE,
 ) -> None:
     """Read and check every copy of a ledger. The exit status is 1 if a problem remains."""
-    load_server_packages()
+    require_libraries()
     from server.tools import ledgers
     from server.tools.connection import objects_of
 
@@ -99,7 +99,7 @@ def read(
     """
     if last is not None and last < first:
         raise typer.BadParameter(f"--last {last} is before --first {first}")
-    load_server_packages()
+    require_libraries()
     from server.tools import ledgers
     from server.tools.connection import objects_of
 
