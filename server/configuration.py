@@ -39,6 +39,8 @@ _INTERNAL_LIMITS: Final = {
     for process, classes in _CLASSES.items()
 }
 DEFAULT: Final = "default"
+MAX_EXPLAINED_KEYS: Final = 30
+"""Further outdated keys are only named, because a longer error would lose its middle."""
 MIN_SIMILARITY: Final = 0.8
 """The minimum similarity (0 to 1) between an unknown environment variable and a known one for the
 unknown name to be reported as a typo.
@@ -158,21 +160,18 @@ def _outdated(process: str) -> dict[str, str]:
 
 def _refuse_outdated(process: str, values: Iterable[RawSetting]) -> None:
     outdated = _outdated(process)
-    problems = []
-    for given in values:
-        key = plain_key(given.key)
-        if key not in outdated:
-            continue
+    found = [(key, given.where) for given in values if (key := plain_key(given.key)) in outdated]
+    lines = [f"{len(found)} keys are outdated:"] if len(found) > 1 else []
+    for key, where in found[:MAX_EXPLAINED_KEYS]:
         if not (current := outdated[key]):
-            problems.append(f"{given.where}: {key} is no longer a setting, and can be deleted")
-            continue
-        if given.where == variable(process, key):
-            current = variable(process, current)
-        problems.append(f"{given.where}: {key} was renamed; write {current} instead")
-    if len(problems) > 1:
-        problems.insert(0, f"{len(problems)} keys are outdated:")
-    if problems:
-        raise InvalidArgument("\n  ".join(problems))
+            lines.append(f"{where}: {key} is no longer a setting, and can be deleted")
+        else:
+            name = variable(process, current) if where == variable(process, key) else current
+            lines.append(f"{where}: {key} was renamed; write {name} instead")
+    if others := found[MAX_EXPLAINED_KEYS:]:
+        lines.append(f"and also: {', '.join(key for key, _ in others)}")
+    if lines:
+        raise InvalidArgument("\n  ".join(lines))
 
 
 def _unknown(process: str, key: str) -> str:

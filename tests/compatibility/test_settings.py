@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
 from magnetar.setting import RawSetting
-from server.configuration import PROCESSES, configured, from_flags
+from server.configuration import PROCESSES, configured
 from tests.releases import COMMITS, git, skip_without_git
 
 
@@ -27,13 +27,15 @@ def test_a_released_key_has_its_default_or_is_reported_as_outdated(process):
     for key in aliases.keys() & released.keys():
         remedies[aliases[key]] = remedies.get(key, f"was renamed; write {key} instead")
 
-    with pytest.raises(InvalidArgument) as refused:
-        configured(process, [RawSetting(key, 1, "file") for key in (*kept, *remedies)])
+    def error_for(*keys):
+        with pytest.raises(InvalidArgument) as refused:
+            configured(process, [RawSetting(key, 1, "/etc/magnetar/all.toml") for key in keys])
+        return str(refused.value)
 
     assert {key: current[key] for key in kept} == {key: released[key] for key in kept}
-    assert str(refused.value).splitlines()[1:] == [
-        f"  file: {key} {remedy}" for key, remedy in remedies.items()
-    ]
+    for key, remedy in remedies.items():
+        assert error_for(key) == f"/etc/magnetar/all.toml: {key} {remedy}"
+    assert {*remedies} <= {*re.findall(r"[\w.]+", error_for(*kept, *remedies))}
 
 
 def test_the_outdated_keys_of_all_sources_are_reported_together(tmp_path):
@@ -57,8 +59,3 @@ def test_the_outdated_keys_of_all_sources_are_reported_together(tmp_path):
         " MAGNETAR_STANDALONE_PRODUCERS_PER_TOPIC instead",
         "  --set: read_ahead_entries is no longer a setting, and can be deleted",
     ]
-
-
-def test_one_outdated_key_is_reported_in_one_line():
-    with pytest.raises(InvalidArgument, match=r"^--set: goodbye_s is no longer a setting, .*d$"):
-        configured("broker", from_flags(["goodbye_s=5"]))
