@@ -19,7 +19,6 @@ from ledger.managed_log import ManagedLog
 from magnetar.dead_letter import REDRIVE
 from magnetar.runtime.clock import Clock
 from metadata.activity import KEPT, NO_ACTIVITY, Activity
-from metadata.levels import INACTIVITY
 from metadata.topics import TopicRecord
 from tenants.policies import InactiveTopicMode, TopicPolicies
 
@@ -53,7 +52,6 @@ class Inactivity:
 
     __slots__ = (
         "_clock",
-        "_level",
         "_seen_s",
         "_topic",
         "_used_ms",
@@ -62,10 +60,9 @@ class Inactivity:
         "may_be_expiring",
     )
 
-    def __init__(self, topic: Topic, clock: Clock, level: Callable[[], int]) -> None:
+    def __init__(self, topic: Topic, clock: Clock) -> None:
         self._topic = topic
         self._clock = clock
-        self._level = level
         self._seen_s = topic.last_used_s
         log = topic.log.managed
         stored = log.activity_before if isinstance(log, ManagedLog) else NO_ACTIVITY
@@ -121,9 +118,9 @@ class Inactivity:
     def _read(self) -> Activity:
         topic = self._topic
         activity = NO_ACTIVITY
-        if topic.policies.expires_topic and self._level() >= INACTIVITY:
+        if topic.policies.expires_topic:
             activity = self._read_topic()
-        if topic.policies.expires_subscriptions and self._level() >= INACTIVITY:
+        if topic.policies.expires_subscriptions:
             times_ms = tuple(
                 (subscription.name, self.last_use_of(subscription))
                 for subscription in topic.durable_subscriptions()

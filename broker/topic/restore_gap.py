@@ -9,7 +9,6 @@ from typing import Final
 from broker.topic.log.topic_log import TopicLog
 from ledger.managed_log import ManagedLog
 from metadata.gaps import ordinal_after_restore
-from metadata.levels import OFFSET_GAPS
 from metadata.restorations import Restoration
 from metadata.topics import TopicRecord
 
@@ -19,20 +18,15 @@ RE_CREATED_MS: Final = 24 * 3_600_000
 _log = logging.getLogger(__name__)
 
 
-def needs_gap(record: TopicRecord, restoration: Restoration, level: int) -> bool:
-    """Return whether the topic's next offsets may have been used before this restore.
-
-    A restore restarts all servers. If this release has recorded it, an older broker that the
-    restored metadata remember does not hold the gap back.
-    """
+def needs_gap(record: TopicRecord, restoration: Restoration) -> bool:
+    """Return whether the topic's next offsets may have been used before this restore."""
     return (
         max(record.gaps.restored_below, record.last_ledger_id) < restoration.end
         and record.created_ms < restoration.noticed_ms + RE_CREATED_MS
-        and max(level, restoration.level) >= OFFSET_GAPS
     )
 
 
-async def add_gap_if_restored(log: TopicLog, level: int, now_ms: int) -> bool:
+async def add_gap_if_restored(log: TopicLog, now_ms: int) -> bool:
     """Store a gap after the log's last message if one is needed, and return whether it was.
 
     Call it after the replay and before the first append. Raises LedgerFenced, or a read's error.
@@ -41,7 +35,7 @@ async def add_gap_if_restored(log: TopicLog, level: int, now_ms: int) -> bool:
     if not isinstance(managed, ManagedLog):
         return False
     restoration = await managed.last_restoration()
-    if restoration is None or not needs_gap(managed.record, restoration, level):
+    if restoration is None or not needs_gap(managed.record, restoration):
         return False
     first = await _end_of_messages(log)
     now_ms = max(now_ms, restoration.noticed_ms)

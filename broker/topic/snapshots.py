@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from broker.topic.context import TopicContext
+from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from ledger.state_snapshot import (
     BYTES_PER_RECORD,
@@ -18,7 +18,6 @@ from ledger.state_snapshot import (
     NEW_LEDGER_FACTOR,
     replay_cost,
 )
-from metadata.levels import STATE_SNAPSHOTS
 
 MAX_GROWTH: Final = 4
 """A replay may cost this many times as much as that of the last snapshot."""
@@ -30,13 +29,12 @@ class Snapshots:
     """The snapshots of one topic. `encode` returns its whole state as encoded records."""
 
     def __init__(
-        self, log: TopicLog, context: TopicContext, encode: Callable[[], list[bytes]]
+        self, log: TopicLog, limits: BrokerLimits, encode: Callable[[], list[bytes]]
     ) -> None:
         self._log = log
-        self._limits = context.limits
-        self._level = context.level
+        self._limits = limits
         self._encode = encode
-        self._min_cost = context.limits.state_snapshot_records * BYTES_PER_RECORD
+        self._min_cost = limits.state_snapshot_records * BYTES_PER_RECORD
         self._max_cost = max(self._min_cost, MAX_GROWTH * log.managed.state.recovered_snapshot_cost)
         self._last_bytes = 0
         self._is_running = False
@@ -62,10 +60,7 @@ class Snapshots:
     @property
     def _can_append(self) -> bool:
         return (
-            self._is_running
-            and not self._is_compacting
-            and self._last_bytes <= MAX_SNAPSHOT_BYTES
-            and self._level() >= STATE_SNAPSHOTS
+            self._is_running and not self._is_compacting and self._last_bytes <= MAX_SNAPSHOT_BYTES
         )
 
     def _append(self) -> None:

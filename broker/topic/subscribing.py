@@ -214,7 +214,7 @@ class Subscribing:
         cases:
 
         - It subscribes by pattern, so the whole topic may have been deleted and created again.
-        - It has connected only to other partitions so far. Brokers of release 0.2 allow this.
+        - It has connected only to other partitions so far.
         """
         if request.joining is Joining.AGREED:
             raise ConnectionFailed(

@@ -199,7 +199,7 @@ class Topic:
         """The broker to which `close` hands the topic over."""
         self.loaded_s = clock.monotonic_s()
         self.last_used_s: float = self.loaded_s
-        self.inactivity = Inactivity(self, clock, context.level)
+        self.inactivity = Inactivity(self, clock)
         self.deadlines = Deadlines(self, clock)
 
     async def load(self) -> None:

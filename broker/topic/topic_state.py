@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from dataclasses import replace
 
 from broker.topic.context import TopicContext
 from broker.topic.feature import TopicFeatures
@@ -16,7 +15,7 @@ from broker.topic.restore_gap import add_gap_if_restored
 from broker.topic.snapshots import Snapshots
 from broker.topic.state.deduplication import Deduplication
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
-from broker.topic.state.offset_records import MessagesSkipped, OffsetRecord
+from broker.topic.state.offset_records import OffsetRecord
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.producer_access import ProducerAccess
 from broker.topic.state.recipients import MessagesAddressed
@@ -24,8 +23,6 @@ from broker.topic.state.record_format import FeatureRecord
 from broker.topic.state.replication_records import (
     AcknowledgementsWithheld,
     DeadLettersShared,
-    IdsCancelled,
-    ScheduleCompared,
 )
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
@@ -56,7 +53,7 @@ from broker.topic.state.state_records import (
     TopicEpoch,
     in_parts,
 )
-from broker.topic.state.transaction_records import MessagesReleased, ParticipantRecord
+from broker.topic.state.transaction_records import ParticipantRecord
 from broker.topic.state.transaction_state import Ranges, range_records
 from broker.topic.subscriptions.by_name import Subscriptions
 from broker.topic.subscriptions.cleared_subscriptions import ClearedSubscriptions
@@ -67,20 +64,7 @@ from ledger.state_snapshot import BYTES_PER_RECORD
 from magnetar.entry import MAX_MESSAGES_A_BATCH, parse_header, parse_prefix, transaction_of
 from magnetar.errors import LedgerClosed, MagnetarError
 from magnetar.ids import EntryId, LedgerId
-from metadata.levels import (
-    ABORTED_INPUTS,
-    COMPARED_SCHEDULES,
-    ENCRYPTED_BATCHES,
-    RECIPIENTS,
-    RELEASE_TIMES,
-    REPLICATED_DEAD_LETTERS,
-    SKIPPED_MESSAGES,
-    SOURCE_DETAILS,
-    STORED_PROPERTIES,
-    STORED_ROLES,
-    SUSPECTS,
-    TOPIC_SUBSCRIPTIONS,
-)
+from metadata.levels import RECIPIENTS, REPLICATED_DEAD_LETTERS
 
 _log = logging.getLogger(__name__)
 
@@ -124,7 +108,7 @@ class TopicState:
         self._checkpoint_ordinal = 0
         self._since_entries = 0
         self._since_bytes = 0
-        self.snapshots = Snapshots(log, context, self._encoded_snapshot)
+        self.snapshots = Snapshots(log, limits, self._encoded_snapshot)
 
     async def load(self) -> None:
         """Replay the state ledger, then the log's entries after the last checkpoint."""
@@ -138,7 +122,7 @@ class TopicState:
         floors += [self._log.gaps.skip(group.floor) for group in self.replication.groups.values()]
         floor = min(floors, default=self._log.end_ordinal)
         self.floor_at_load = max(floor, self._log.offsets.start)
-        if await add_gap_if_restored(self._log, self.level(), self._clock.wall_ms()):
+        if await add_gap_if_restored(self._log, self._clock.wall_ms()):
             for subscription in self.subscriptions.values():
                 subscription.pass_gaps()
         for cursor in self.replication.groups.values():
@@ -329,45 +313,15 @@ class TopicState:
             if error is not None and not isinstance(error, LedgerClosed):
                 self._on_failed(error)
 
-        self._log.managed.state.append(self._encode(record), written)
+        self._log.managed.state.append(self._records.encode(record), written)
         self.snapshots.check()
 
-    def _encode(self, record: StateRecord) -> bytes:
-        if isinstance(record, OptionsSet) and record.roles and self.level() < STORED_ROLES:
-            record = replace(record, roles=())
-        if isinstance(record, SourcesAdvanced | ScheduleSourcesAdvanced) and (
-            self.level() < SOURCE_DETAILS
-        ):
-            record = replace(
-                record,
-                sources=tuple(
-                    one.without_details() if one.has_details else one for one in record.sources
-                ),
-            )
-        return self._records.encode(record)
-
     def _is_readable_by_all(self, record: StateRecord) -> bool:
-        if type(record) is Acknowledged:  # by far the most frequent
-            return True
-        if isinstance(record, ConsumersCounted | SeeksCounted):
-            return self.level() >= TOPIC_SUBSCRIPTIONS
-        if isinstance(record, PropertiesSet):
-            return self.level() >= STORED_PROPERTIES
-        if isinstance(record, MessagesReleased):
-            return self.level() >= RELEASE_TIMES
-        if isinstance(record, MessagesSkipped):
-            return self.level() >= SKIPPED_MESSAGES
-        if isinstance(record, IdsCancelled | ScheduleCompared):
-            return self.level() >= COMPARED_SCHEDULES
-        if isinstance(record, PartlyAcknowledged):
-            return self.level() >= ENCRYPTED_BATCHES
-        if isinstance(record, MessagesAddressed):
+        if type(record) is MessagesAddressed:
             return self.level() >= RECIPIENTS
-        if isinstance(record, AcknowledgementsWithheld | DeadLettersShared):
+        if type(record) is AcknowledgementsWithheld or type(record) is DeadLettersShared:
             return self.level() >= REPLICATED_DEAD_LETTERS
-        if isinstance(record, InputsAborted):
-            return self.level() >= ABORTED_INPUTS
-        return not isinstance(record, Suspected) or self.level() >= SUSPECTS
+        return True
 
     def entries_stored(self, count: int, size_bytes: int) -> None:
         """Count stored entries, and write a checkpoint if enough was stored since the last one."""
@@ -485,7 +439,8 @@ class TopicState:
 
     def _encoded_snapshot(self) -> list[bytes]:
         return [
-            self._encode(record) for record in filter(self._is_readable_by_all, self.snapshot())
+            self._records.encode(record)
+            for record in filter(self._is_readable_by_all, self.snapshot())
         ]
 
     async def compact(self) -> None:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from crc32c import crc32c
 
 from broker.selector import parse_filter
-from magnetar.entry import Attribute, EntryView, Formats, formats_needed, parse_prefix
+from magnetar.entry import Attribute, EntryView, Formats, formats_needed, parse_header, parse_prefix
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import SystemClock
 from metadata.levels import EXTENDED_ENTRIES
@@ -47,13 +48,16 @@ async def test_a_consumer_gets_the_best_format_that_it_reads(formats):
         assert formats_needed(parse_prefix(filtered.deliveries[0].entry)[1]) == 0
 
 
-async def test_version_2_is_refused_while_a_broker_cannot_read_it():
+async def test_a_batch_of_an_unknown_protocol_is_refused():
     async with world() as made:
         node = await made.broker()
-        publisher = await Publisher.open(node, "p")
-        node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
+        batch = bytearray(foreign(*SENT))
+        batch[-parse_header(batch).stored_bytes] = 9
+        batch[:4] = crc32c(batch[4:]).to_bytes(4, "little")
 
-        assert isinstance((await published(publisher, foreign(*SENT))).error, NotSupported)
+        receipt = await published(await Publisher.open(node, "p"), bytes(batch))
+
+        assert isinstance(receipt.error, NotSupported) and "protocol 9" in str(receipt.error)
         assert not await messages(node)
 
 

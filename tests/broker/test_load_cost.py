@@ -17,7 +17,6 @@ from ledger.driver import ReadHandle
 from ledger.state_log import StateLog
 from ledger.state_tail import FIRST_READ_ENTRIES, USUAL_READ_ENTRIES
 from magnetar import Client
-from metadata.levels import LEVEL
 from tests.broker.protocols.kafka import raw as kafka
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.world import Publisher, Subscriber, position_of, settle, world
@@ -188,7 +187,7 @@ async def acknowledge_every_other(node, count: int) -> Topic:
 async def test_a_long_state_ledger_of_an_older_release_is_replayed_once(monkeypatch, entries_read):
     async with world() as made:
         with monkeypatch.context() as patch:
-            patch.setattr("broker.topic.snapshots.STATE_SNAPSHOTS", LEVEL + 1)
+            patch.setattr("broker.topic.snapshots.Snapshots.check", lambda _self: None)
             node = await made.broker()
             topic = await acknowledge_every_other(node, 500)
         cursor = topic.subscription_named("s").cursor
@@ -206,11 +205,8 @@ async def test_a_long_state_ledger_of_an_older_release_is_replayed_once(monkeypa
         assert reads[0] > 500 and reads[1] < 10
 
 
-@pytest.mark.parametrize(
-    ("name", "value"), [("STATE_SNAPSHOTS", LEVEL + 1), ("MAX_SNAPSHOT_BYTES", 10)]
-)
-async def test_a_snapshot_that_cannot_be_appended_gets_a_new_ledger(monkeypatch, name, value):
-    monkeypatch.setattr(f"broker.topic.snapshots.{name}", value)
+async def test_a_snapshot_that_cannot_be_appended_gets_a_new_ledger(monkeypatch):
+    monkeypatch.setattr("broker.topic.snapshots.MAX_SNAPSHOT_BYTES", 10)
     monkeypatch.delattr(StateLog, "append_snapshot")
     async with world() as made:
         topic = await acknowledge_every_other(await made.broker(limits=LIMITS), 100)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
@@ -21,7 +21,6 @@ from magnetar.admin.topic_values import CompactionStats
 from magnetar.errors import MagnetarError, NotSupported
 from magnetar.runtime.clock import Clock
 from metadata.compaction import NOT_COMPACTED, CompactedRun
-from metadata.levels import COMPACTION, TIMED_COMPACTION
 from tenants.policies import UNLIMITED, TopicPolicies
 from tenants.timestamps import max_ahead_ms
 
@@ -72,7 +71,6 @@ class CompactionContext:
 
     limits: BrokerLimits
     clock: Clock
-    level: Callable[[], int]
     memory: asyncio.Lock = field(default_factory=asyncio.Lock)
     """Held for each pass, so that a broker has one table of keys at a time."""
 
@@ -133,13 +131,12 @@ class Compactor:
     @property
     def follows_retention(self) -> bool:
         """Whether retention deletes this topic's messages, compacted or not (C7)."""
-        return self._host.policies.expires_compacted and self._context.level() >= TIMED_COMPACTION
+        return self._host.policies.expires_compacted
 
     @property
     def erases(self) -> bool:
         """Whether no reader may get what compaction has removed (C6)."""
-        is_timed = self._host.policies.compaction_max_lag_ms > 0
-        return is_timed and self._context.level() >= TIMED_COMPACTION
+        return self._host.policies.compaction_max_lag_ms > 0
 
     @property
     def needed_from(self) -> int | None:
@@ -186,11 +183,6 @@ class Compactor:
         host.refuse_if_closing()
         if not log.managed.persistent:
             raise NotSupported(f"cannot compact {host.name}: it is not persistent")
-        if self._context.level() < COMPACTION:
-            raise NotSupported(
-                f"cannot compact {host.name} during an upgrade; try again ten minutes after all"
-                " brokers were upgraded"
-            )
         end = await self._compactable_end()
         if log.compacted_run is None and end < log.stable_ordinal:
             end = min(max(end, await log.ordinal_after(BEFORE_FIRST) + 1), log.stable_ordinal)
@@ -232,7 +224,7 @@ class Compactor:
     async def maintain(self) -> None:
         """Apply the policy, or retry a failed compaction."""
         log = self._host.log
-        if self.needed_from is not None and self._context.level() >= COMPACTION:
+        if self.needed_from is not None:
             log.compacted_blocks.forget()
             await self._erase()
             if not log.managed.record.compaction.target and (end := await self._due_end()):

@@ -108,7 +108,7 @@ class OutcomeHandler:
             return
         suspects = self._progress.counts.suspects
         for key in self._in_flight.entries_of(consumer):
-            # A client of 0.1 does not report which messages it has started to process.
+            # Other systems' clients do not report which messages they have started to process.
             begun = consumer.begun.get(key, 0) if consumer.reports_begun else -1
             sent = self._in_flight.get(key)
             if sent is not None and (known := suspects.of(sent.first_ordinal) & begun):

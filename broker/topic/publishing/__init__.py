@@ -5,7 +5,7 @@
 - `producer_session`: the broker's side of one producer, and all that handlers may ask.
 - `batch`: the one object for a batch, from its arrival to its receipt.
 - `appending`: the path of every batch.
-- `batch_checks`: verifies a batch, and finds the reasons to refuse its size or format.
+- `batch_checks`: verifies a batch, and finds the reasons to refuse it.
 - `decisions`: handles delayed, transactional, duplicate, throttled and restricted batches.
 - `backpressure`: the topic's credit, and the producers that must wait.
 - `turn`: what all topics share within a turn of the event loop.

@@ -22,7 +22,7 @@ from broker.topic.publishing.turn import PublishTurn
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar import request_id
-from magnetar.entry import EntryHeader, Flag, Formats
+from magnetar.entry import EntryHeader, Flag
 from magnetar.errors import LedgerError, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
@@ -78,7 +78,7 @@ class Appending:
             turn.begin()
         session.has_waited_for_memory = False
         max_bytes = session.own_max_bytes or self._host.policies.max_message_size_bytes
-        has_known_format = header is not None and turn.formats == Formats.ALL
+        is_from_handler = header is not None
         header = header or verified_header(body, max_bytes)
         batch = Batch(session, body, header, request)  # type: ignore[arg-type]
         batch.is_plain = is_plain
@@ -88,7 +88,7 @@ class Appending:
         if self._admission.displaced is not None:
             self._admission.forget_displaced()
         backpressure = self._backpressure
-        if refusal := refusal_of(batch, max_bytes, turn, self._is_persistent, has_known_format):
+        if refusal := refusal_of(batch, max_bytes, self._is_persistent, is_from_handler):
             self.refuse(batch, refusal)
         elif (
             header.flags & _DECIDED_FLAGS

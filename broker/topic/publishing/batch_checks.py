@@ -8,10 +8,10 @@ from crc32c import crc32c
 
 from broker.api.requests import ChecksumMismatch
 from broker.topic.publishing.batch import Batch
-from broker.topic.publishing.turn import PublishTurn
-from magnetar.entry import FORMAT_VERSION, EntryHeader, Flag, check, formats_needed, parse_header
+from magnetar.entry import EntryHeader, Flag, check, parse_header
+from magnetar.entry.foreign import foreign_protocol
 from magnetar.entry.header import check_single, max_payload_bytes
-from magnetar.entry.layout import VERSION_AT
+from magnetar.entry.layout import WireProtocol
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -20,10 +20,10 @@ from magnetar.errors import (
     NotSupported,
 )
 from magnetar.runtime.network import Buffer
-from metadata.levels import PRIORITIES
 from tenants.policies import TopicPolicies
 
 _DEFAULT_MAX_BYTES: Final = TopicPolicies().max_message_size_bytes
+_PROTOCOLS: Final = frozenset({WireProtocol.PULSAR, WireProtocol.KAFKA})
 
 
 def verified_header(batch: Buffer, max_bytes: int) -> EntryHeader:
@@ -45,12 +45,9 @@ def verified_header(batch: Buffer, max_bytes: int) -> EntryHeader:
 
 
 def refusal_of(
-    checked: Batch, max_bytes: int, turn: PublishTurn, is_persistent: bool, has_known_format: bool
+    checked: Batch, max_bytes: int, is_persistent: bool, is_from_handler: bool
 ) -> MagnetarError | None:
-    """Return why a verified batch is refused, or None.
-
-    `has_known_format` says that a handler has encoded it, and all its formats may be stored.
-    """
+    """Return why a verified batch is refused, or None. A handler encodes only known formats."""
     session = checked.session
     batch = checked.body
     header = checked.header
@@ -84,12 +81,13 @@ def refusal_of(
             "cannot store the batch: a transaction cannot have delayed messages; send them"
             " without it"
         )
-    may_be_too_new = not has_known_format and batch[VERSION_AT] != FORMAT_VERSION
-    if (may_be_too_new and formats_needed(batch, header) & ~turn.formats) or (
-        header.flags & Flag.PRIORITIES and turn.level < PRIORITIES
+    if (
+        not is_from_handler
+        and header.flags & Flag.FOREIGN
+        and (protocol := foreign_protocol(batch, header)) not in _PROTOCOLS
     ):
         return NotSupported(
-            "cannot store the batch: a broker runs a release that cannot read its format; wait"
-            " until ten minutes after all brokers were upgraded"
+            f"cannot store the batch: it has the format of the unknown protocol {protocol}; upgrade"
+            " the brokers"
         )
     return None

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 
 from broker.topic.publishing import producer_session
 from magnetar.runtime.clock import Clock
-from metadata.levels import entry_formats
 from serverlib.next_turn import NextTurn
 
 _receipt_log = logging.getLogger(producer_session.__name__)
@@ -18,37 +16,27 @@ class PublishTurn:
 
     __slots__ = (
         "_clock",
-        "_level",
         "began_ms",
         "began_s",
-        "formats",
         "has_begun",
-        "level",
         "logs_receipts",
         "next",
     )
 
-    def __init__(self, clock: Clock, level: Callable[[], int]) -> None:
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._level = level
         self.next = NextTurn()
         """Sends the receipts of all topics, and wakes their subscriptions."""
         self.has_begun = False
         self.began_s = 0.0
         self.began_ms = 0
         """The same moment on the wall clock."""
-        self.level = 0
-        """The newest format version that all brokers can read."""
-        self.formats = 0
-        """The `Formats` bits of the batches that may be stored at that level."""
         self.logs_receipts = False
 
     def begin(self) -> None:
         self.has_begun = True
         self.began_s = self._clock.monotonic_s()
         self.began_ms = self._clock.wall_ms()
-        self.level = self._level()
-        self.formats = entry_formats(self.level)
         self.logs_receipts = _receipt_log.isEnabledFor(logging.DEBUG)
         self.next.call(self._end)
 

@@ -19,7 +19,6 @@ from ledger.position import Position
 from magnetar.errors import EntryUnknown, LedgerFenced, MagnetarError, NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
-from metadata.levels import OFFLOAD
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import UNLIMITED, TopicPolicies
 
@@ -102,7 +101,6 @@ class OffloadContext:
 
     offloading: Offloading | None
     clock: Clock
-    level: Callable[[], int]
 
 
 class Offloader:
@@ -141,10 +139,6 @@ class Offloader:
             return "it is not persistent"
         if self._context.offloading is None:
             return NO_STORE
-        if self._context.level() < OFFLOAD:
-            return (
-                "an upgrade is in progress; try again ten minutes after all brokers were upgraded"
-            )
         return ""
 
     @property

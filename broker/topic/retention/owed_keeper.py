@@ -24,7 +24,6 @@ from broker.topic.retention.owed import Owed
 from broker.topic.retention.owed_copies import OwedCopies, Use, change_runs
 from magnetar.errors import MagnetarError
 from metadata.compaction import CompactedRun, OwedRuns
-from metadata.levels import OWED_RUNS
 
 MAX_RUNS: Final = 500
 """Bounds the topic's record. With this many runs, owed messages stay in the log."""
@@ -81,7 +80,6 @@ class OwedKeeper:
         host = self._host
         return (
             host.log.managed.persistent
-            and self._context.level() >= OWED_RUNS
             and not (host.compactor.erases or host.log.managed.record.compaction.erased_below)
             and len(self.runs.state.runs) < MAX_RUNS
         )

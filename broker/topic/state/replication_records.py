@@ -1,4 +1,4 @@
-"""The state records of replication. They are written only if all brokers can read them."""
+"""The state records of replication."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class RunsAdded:
     """A record that adds ranges to the map from local message numbers to cross-cluster ids.
 
     `scheduled` selects the map for delayed messages instead of the one for the log. A range that
-    the log's map already has gets the new ledger (G14). Release 0.4 ignores such a range.
+    the log's map already has gets the new ledger (G14).
     """
 
     scheduled: bool
@@ -163,7 +163,7 @@ class AcknowledgementsHeld:
 
 @dataclass(frozen=True, slots=True)
 class GroupAdvanced:
-    """A record that adds to a consumer group's cursor. It needs level `REPLICATED_GROUPS`.
+    """A record that adds to a consumer group's cursor.
 
     `chunks` has the format of `Cursor.chunks`. A reset first clears the cursor.
     """
@@ -243,7 +243,7 @@ class ValuesCompared:
 
 @dataclass(frozen=True, slots=True)
 class IdsCancelled:
-    """A record of cancelled delayed messages. It needs level `COMPARED_SCHEDULES`."""
+    """A record of cancelled delayed messages."""
 
     ledger: OriginLedger
     numbers: tuple[int, ...]
@@ -253,7 +253,7 @@ class IdsCancelled:
 class ScheduleCompared:
     """A record that a peer was asked about the delayed messages from before a restore.
 
-    `restored_below` identifies the restore. The record needs level `COMPARED_SCHEDULES`.
+    `restored_below` identifies the restore.
 
     If the peer was asked because a third cluster stopped sending, `cluster` is "PEER/THIRD", and
     the number is the time until which this topic was complete for that cluster.

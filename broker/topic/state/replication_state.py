@@ -144,11 +144,7 @@ class ReplicationState:
 
     @property
     def verifies(self) -> bool:
-        """Whether the topic can be compared with its peers' copies to detect lost messages.
-
-        This becomes possible once all brokers can read the state records that the comparison needs
-        (`VERIFIED_REPLICATION` in `metadata.levels`).
-        """
+        """Whether the topic can be compared with its peers' copies to detect lost messages."""
         return bool(self.offsets)
 
     # --- origin ids

@@ -88,8 +88,7 @@ class OptionsSet:
       1 means yes, 2 means no, and 0 means the subscription type's default.
     - `max_deliveries`: the delivery limit, or 0 for no limit.
     - `dead_letter_topic`: the topic's name, or empty for the default topic.
-    - `roles`: the roles of the client that chose the dead-letter topic. This field is written only
-      if all brokers can read it.
+    - `roles`: the roles of the client that chose the dead-letter topic.
     """
 
     name: str
@@ -103,8 +102,7 @@ class OptionsSet:
 class ConsumersCounted:
     """A record of a subscription's type and its number of consumers.
 
-    The number includes consumers that are expected to reconnect. The record is written only if all
-    brokers can read it (see `metadata.levels`).
+    The number includes consumers that are expected to reconnect.
     """
 
     name: str
@@ -114,10 +112,7 @@ class ConsumersCounted:
 
 @dataclass(frozen=True, slots=True)
 class SeeksCounted:
-    """A record of a subscription's epoch, which each seek increments.
-
-    It is written only if all brokers can read it (see `metadata.levels`).
-    """
+    """A record of a subscription's epoch, which each seek increments."""
 
     name: str
     epoch: int
@@ -170,8 +165,7 @@ class Suspected:
     """A record of messages that may have crashed a consumer, because they were in flight to it.
 
     `marks` has a pair for each log entry: the offset of its first message, and a bitmask of the
-    suspected messages. The record is written only if all brokers can read it (see
-    `metadata.levels`).
+    suspected messages.
     """
 
     name: str
@@ -182,8 +176,7 @@ class Suspected:
 class InputsAborted:
     """A record of the ordinals that one aborted transaction had acknowledged.
 
-    Without ranges, it cancels the earlier ones, as a `CursorReset` does. It needs level
-    `ABORTED_INPUTS`.
+    Without ranges, it cancels the earlier ones, as a `CursorReset` does.
     """
 
     name: str
@@ -196,8 +189,7 @@ class DelayedCleared:
     """A record that a subscription drops the delayed messages up to the schedule record `through`.
 
     `waiting` of them had neither entered the log before `counted_ordinal`, nor been cancelled up
-    to the schedule record `counted_record`. If it is 0, no more are dropped. It needs level
-    `CLEARED_DELAYED`.
+    to the schedule record `counted_record`. If it is 0, no more are dropped.
     """
 
     name: str
@@ -243,17 +235,12 @@ class SourceProgress:
 
     @property
     def has_details(self) -> bool:
-        """Whether the record has values that release 0.2.0 cannot read."""
+        """Whether the record has values for which the shortest kind of record has no room."""
         return bool(self.partitions) or any(map(_COUNT, self.batches))
 
     @property
     def has_transactions(self) -> bool:
         return any(map(_TRANSACTION_ID, self.batches))
-
-    def without_details(self) -> SourceProgress:
-        return replace(
-            self, partitions=0, batches=tuple(replace(batch, count=0) for batch in self.batches)
-        )
 
 
 @dataclass(frozen=True, slots=True)

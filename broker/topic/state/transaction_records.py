@@ -1,4 +1,4 @@
-"""The state records of the transactions that use a topic. They need level `TRANSACTIONS`."""
+"""The state records of the transactions that use a topic."""
 
 from __future__ import annotations
 

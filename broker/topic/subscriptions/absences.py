@@ -118,6 +118,6 @@ class Absences:
 def _identity(request: OpenConsumer) -> str:
     """Return a string that identifies a client across reconnects.
 
-    Clients of release 0.1.0 send no `return_token`, so the broker recognizes them by this string.
+    Other systems' clients send no `return_token`, so the broker recognizes them by this string.
     """
     return f"{request.host}/{request.consumer_name} {request.peer}"

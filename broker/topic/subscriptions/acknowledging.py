@@ -22,7 +22,6 @@ from broker.topic.subscriptions.progress_writer import ProgressWriter
 from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
-from metadata.levels import ENCRYPTED_BATCHES
 from serverlib.pending_futures import PendingFutures
 
 Acknowledge = Callable[[int, int, MessagePosition], None]
@@ -45,7 +44,6 @@ class Acknowledging:
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,
-        level: Callable[[], int],
     ) -> None:
         self._subscription = subscription
         self._progress = subscription.progress
@@ -55,7 +53,6 @@ class Acknowledging:
         self._log = log
         self._limits = limits
         self._clock = clock
-        self._level = level
         self.last_acknowledged_ms = 0
         self.acknowledged_messages = 0
         """It leaves out the messages that expire, or that an operator discards."""
@@ -224,11 +221,6 @@ class Acknowledging:
             raise InvalidArgument(
                 f"an encrypted batch of {left.bit_length():,} messages is acknowledged only as a"
                 f" whole; send batches of at most {MAX_MESSAGES:,}"
-            )
-        if self._subscription.durable and self._level() < ENCRYPTED_BATCHES:
-            raise InvalidArgument(
-                f"a part of the encrypted batch {position.ledger_id}:{position.entry_id} cannot be"
-                " acknowledged until all brokers are upgraded; acknowledge all its messages"
             )
         return self._progress.acknowledge_encrypted(ordinal, left)
 

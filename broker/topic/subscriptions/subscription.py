@@ -116,9 +116,6 @@ class SubscriptionHost(Protocol):
     def name(self) -> str: ...
 
     @property
-    def level(self) -> Callable[[], int]: ...
-
-    @property
     def dead_letters(self) -> DeadLetters: ...
 
     @property
@@ -266,7 +263,6 @@ class Subscription:
             log=log,
             limits=limits,
             clock=clock,
-            level=self._host.level,
         )
         self._redelivering = Redelivering(
             self,

@@ -11,7 +11,6 @@ from broker.node import BrokerNode
 from magnetar import Client, ConsumerType, DeadLetterPolicy, Message
 from magnetar.dead_letter import DeadLetter, with_dead_letter
 from magnetar.errors import InvalidArgument, Unauthorized
-from metadata.levels import LEDGER_PAGES, STORED_ROLES
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
 from tests.support.cluster import InProcessCluster
 
@@ -151,15 +150,11 @@ async def test_dead_letters_wait_while_their_role_may_not_publish(
     assert (await (await root.subscribe(THEIRS, "s")).receive(WAIT_MS)).data == b"bad"
 
 
-@pytest.mark.parametrize("level, stored", [(LEDGER_PAGES, ()), (STORED_ROLES, ("root",))])
-async def test_the_role_is_stored_once_every_broker_reads_it(
-    node: BrokerNode, root: Client, level: int, stored: tuple[str, ...]
-) -> None:
-    node.broker.parts.level.update = lambda _brokers: level
+async def test_the_role_is_stored(node: BrokerNode, root: Client) -> None:
     await (await root.subscribe(ORDERS, "s", **FAILING)).close()
     await root.admin.topics.unload(ORDERS)
     subscription = (await node.broker.existing_topic(ORDERS)).subscription_named("s")
-    assert (subscription.dead_letter_target, subscription.options.roles) == (THEIRS, stored)
+    assert (subscription.dead_letter_target, subscription.options.roles) == (THEIRS, ("root",))
 
 
 async def test_a_tenant_cannot_lift_its_own_rate_limit(root: Client, boss: Client) -> None:

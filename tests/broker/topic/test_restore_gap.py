@@ -7,13 +7,10 @@ from random import Random
 
 import pytest
 
-from broker.topic.restore_gap import needs_gap
 from ledger.compacted_store import CompactedStore
 from magnetar import Client, InitialPosition, ProducerAccessMode
 from magnetar.errors import InvalidArgument, LedgerNotFound, TopicNotFound
-from metadata.levels import OFFSET_GAPS
-from metadata.restorations import Restoration, Restorations
-from metadata.topics import TopicRecord
+from metadata.restorations import Restorations
 from tests.broker.protocols.amqp import raw as amqp
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
 from tests.support.waiting import eventually
@@ -279,11 +276,3 @@ async def test_a_reader_that_was_at_a_lost_message_gets_an_error(site):
 
         with pytest.raises(InvalidArgument, match="restore"):
             await client.create_reader("t", lost)
-
-
-def test_a_restore_that_an_older_release_recorded_makes_no_gap_during_an_upgrade():
-    record, older = TopicRecord("persistent://t/n/x"), OFFSET_GAPS - 1
-
-    assert not needs_gap(record, Restoration(1, 9, 5), older)
-    assert needs_gap(record, Restoration(1, 9, 5), OFFSET_GAPS)
-    assert needs_gap(record, Restoration(1, 9, 5, OFFSET_GAPS), older)

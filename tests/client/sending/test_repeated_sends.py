@@ -7,13 +7,10 @@ from collections import Counter
 
 import pytest
 
-from broker.topic.state.state_records import SourcesAdvanced
 from magnetar import PartitionsRoutingMode, ScheduleOutcome
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidArgument, OperationTimeout
 from magnetar.sending.routing import first_partitions
-from metadata.levels import REPLICATION
-from tests.broker.records import decode
 from tests.client.partitioned import place
 from tests.client.sending.cores import opened
 from tests.support.waiting import eventually
@@ -60,20 +57,6 @@ async def test_part_of_a_batch_with_gaps_never_gets_the_id_of_another_message(re
         ids, again = await send([0, 2, 4]), await send(repeated)
 
     assert again == {number: ids[number] for number in repeated}
-
-
-async def test_details_are_not_stored_while_an_older_broker_runs():
-    async with place() as here:
-        await here.create("t", 2)
-        topic = await here.broker.node.topic(f"{TOPIC}-partition-0")
-        topic.state.level = lambda: REPLICATION
-        async with await here.client.create_producer("t", "p") as producer:
-            await producer.send_many(LINES)
-        await topic.write_checkpoint()
-
-        (record,) = [one for one in topic.state.snapshot() if isinstance(one, SourcesAdvanced)]
-        assert record.sources[0].has_details
-        assert not decode(topic.state._encode(record)).sources[0].has_details
 
 
 @pytest.mark.parametrize("was_stored", [False, True])

@@ -9,7 +9,6 @@ from broker.protocols.pulsar import index_support
 from broker.protocols.pulsar.consumers import CUMULATIVE
 from magnetar import MessageId
 from magnetar.errors import MessageNotFound
-from metadata.levels import LEVEL
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.client.entry.pulsar_batches import batch, framed
@@ -219,16 +218,3 @@ async def test_an_id_within_an_encrypted_batch_names_the_whole_batch(encrypted):
 
     await client.subscribe(TOPIC)
     assert await next_part(client) == (receipt["entry_id"], ALL)
-
-
-async def test_a_part_of_an_encrypted_batch_is_refused_if_it_cannot_be_stored(
-    encrypted, monkeypatch
-):
-    client, _, receipt = encrypted
-    monkeypatch.setattr("broker.topic.subscriptions.acknowledging.ENCRYPTED_BATCHES", LEVEL + 1)
-
-    with pytest.raises(Refused, match="until all brokers are upgraded"):
-        await client.acknowledge({**receipt, "pending": [1]})
-
-    await client.acknowledge(receipt)
-    assert (await consumer_stats(client)).backlog == 0

@@ -12,7 +12,6 @@ from broker.api.requests import ConsumerEvent, MessagePosition, SubscriptionKind
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import ConnectionFailed, OperationTimeout
 from magnetar.receiving import negative_acknowledgements
-from metadata.levels import FIRST_LEVEL
 from tenants.policies import TopicPolicies
 from tests.broker.dead_lettering import dead_payloads
 from tests.broker.redeliveries import next_owner, subscription_of
@@ -211,23 +210,6 @@ async def test_the_next_owner_of_the_topic_knows_the_suspects(compacted: bool) -
         await again.receive(2)
 
         assert [one.suspects for one in again.deliveries] == [b"\x05"]
-
-
-async def test_while_an_older_broker_may_own_the_topic_next_suspects_are_not_written() -> None:
-    async with world() as made:
-        node = await made.broker("b1", replace(SHORT, consumer_return_ms=0))
-        first = await join(node)
-        publisher = await Publisher.open(node)
-        await publisher.publish(b"a")
-        await first.receive(1)
-        (await node.topic()).state.level = lambda: FIRST_LEVEL
-        first.session.connection_lost()
-        second = await next_owner(made, node, compacted=True)
-
-        again = await join(second)
-        await again.receive(1)
-
-        assert [one.suspects for one in again.deliveries] == [b""]
 
 
 async def test_a_consumer_of_an_older_release_is_treated_as_ever() -> None:

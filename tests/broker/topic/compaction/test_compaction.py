@@ -9,7 +9,6 @@ import pytest
 
 from broker.api import requests as api
 from broker.api.requests import SYSTEM, OpenConsumer, SubscriptionKind
-from broker.topic.compaction import compactor
 from ledger.compacted_store import CompactedStore
 from magnetar import ConsumerType, InitialPosition
 from magnetar.errors import (
@@ -20,9 +19,7 @@ from magnetar.errors import (
     NotEnoughBookies,
     NotSupported,
 )
-from metadata.compaction import NOT_COMPACTED
 from metadata.ledgers import LedgerRepository
-from metadata.levels import LEVEL
 from metadata.topics import TopicRepository
 from tests.broker.topic.compaction.compacted import (
     compact,
@@ -295,19 +292,6 @@ async def test_an_operator_rewinds_an_unused_subscription_to_the_compacted_messa
 
     consumer = await cluster.client.subscribe(TOPIC, "s", read_compacted=True)
     assert shown(await consumed(consumer, 2)) == "b=1 a=2"
-
-
-async def test_nothing_is_compacted_while_an_older_broker_may_take_the_topic(cluster, monkeypatch):
-    await publish(cluster, "a=1 a=2")
-    await set_policies(cluster, compaction_threshold_bytes=1)
-    monkeypatch.setattr(compactor, "COMPACTION", LEVEL + 1)
-
-    with pytest.raises(NotSupported, match="during an upgrade"):
-        await cluster.topics.compact(TOPIC)
-    await cluster.maintain()
-
-    assert owned(cluster).log.managed.record.compaction == NOT_COMPACTED
-    assert shown(await read_all(cluster)) == "a=1 a=2"
 
 
 async def test_the_policy_reaches_a_topic_that_is_not_loaded(cluster):

@@ -9,7 +9,6 @@ import pytest
 from magnetar import ConsumerType, InitialPosition
 from magnetar.errors import MessageNotFound
 from metadata.compaction import NOT_COMPACTED
-from metadata.levels import LEVEL
 from metadata.topics import TopicRepository
 from tests.broker.topic.compaction.compacted import (
     compact,
@@ -284,19 +283,6 @@ async def test_the_lag_and_the_retention_reach_a_topic_that_is_not_loaded(cluste
     assert await scan() == 1
     await settle(cluster)
     assert (await topics.peek(TOPIC)).compaction == NOT_COMPACTED
-
-
-async def test_nothing_is_erased_or_expired_while_an_older_broker_runs(cluster, wait, monkeypatch):
-    monkeypatch.setattr("broker.topic.compaction.compactor.TIMED_COMPACTION", LEVEL + 1)
-    await create(cluster, compaction_max_lag_ms=1, retention_minutes=1, **EXPIRING)
-    await publish(cluster, "a=1 a=2")
-    await compact(cluster)
-    wait(60)
-
-    await settle(cluster)
-
-    assert shown(await read_all(cluster)) == "a=2"
-    assert not owned(cluster).log.managed.record.compaction.erased_below
 
 
 async def test_the_dirty_share_starts_a_compaction_once_a_ledger_would_close(cluster, wait):

@@ -11,8 +11,7 @@ from broker.api.requests import InitialPosition, SubscriptionKind
 from broker.selector import parse_filter
 from broker.settings import BrokerLimits
 from broker.topic.retention.truncation import close_ledgers
-from magnetar.errors import ConnectionFailed, NotSupported
-from metadata.levels import PRIORITIES
+from magnetar.errors import ConnectionFailed
 from tenants.policies import TopicPolicies
 from tests.broker.features.transactions.conftest import RELOADS, Transaction, made, reload
 from tests.broker.world import Publisher, Subscriber, positions_of, settle
@@ -164,9 +163,3 @@ async def test_the_policy_applies_to_stored_messages_and_makes_consumers_reconne
 
     assert [type(one) for one in subscriber.ended] == [ConnectionFailed]
     assert await take(await shared(node), 3) == ["9a", "0a", "0b"]
-
-
-async def test_priorities_wait_until_every_broker_can_read_their_index(node):
-    node.broker.parts.level.hold(PRIORITIES - 1, 0)
-
-    assert isinstance((await publish(node, "1a")).error, NotSupported)

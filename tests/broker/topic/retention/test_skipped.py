@@ -115,16 +115,6 @@ async def test_the_hour_ends_early(node, sdk, advance, monkeypatch, caplog, caus
     assert ("2 skipped message(s) are no longer kept" in caplog.text) == (cause == "full tenant")
 
 
-async def test_an_older_broker_could_still_load_the_topic(node, sdk, monkeypatch):
-    monkeypatch.setattr("broker.topic.topic_state.SKIPPED_MESSAGES", 99)
-    await publish(sdk, 2)
-    await sdk.admin.subscriptions.create(TOPIC, "first", LATEST)
-    assert await left_by_retention(node, sdk) == 2
-    await sdk.admin.topics.unload(TOPIC)
-    await sdk.admin.topics.stats(TOPIC)
-    assert not node.broker.registry.get(TOPIC).log.offsets.skipped
-
-
 @pytest.mark.parametrize("minutes", [10, 120])
 async def test_a_deleted_subscription_does_not_take_the_hour(node, sdk, advance, minutes):
     await publish(sdk, 5)
