@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grimp
+
 from magnetar.cli.server_packages import SERVER_PACKAGES
 
 REPOSITORY = Path(__file__).resolve().parent.parent
@@ -125,3 +127,14 @@ def test_no_port_imports_a_store_that_would_change_the_cluster_without_an_operat
     ]
 
     assert stores == []
+
+
+def test_no_import_cycle_in_a_topic_has_more_than_four_files() -> None:
+    """Imports for types and inside functions count too, and so do files outside the package."""
+    graph = grimp.build_graph("broker", cache_dir=None)
+    cycles = {
+        frozenset({name, *graph.find_upstream_modules(name) & graph.find_downstream_modules(name)})
+        for name in graph.find_descendants("broker.topic")
+    }
+
+    assert [sorted(cycle) for cycle in cycles if len(cycle) > 4] == []

@@ -245,7 +245,7 @@ class BrokerParts:
             level=self._common_level,
         )
         meters = MeterRegistry(settings.metrics, clock)
-        self._factory = TopicFactory(shared, meters, self._topic_closed)
+        self.factory = TopicFactory(shared, meters, self._topic_closed)
 
     def _build_ownership(self, context: BrokerContext) -> None:
         store, resolver, probe = context.store, context.resolver, context.probe
@@ -277,7 +277,7 @@ class BrokerParts:
             random=random,
             limits=limits,
             counters=self.counters,
-            make=self._factory.create,
+            make=self.factory.create,
             spill_store=self.spill_store,
             broker_memory=self.memory,
         )
@@ -420,7 +420,7 @@ class BrokerParts:
                 events=TakeoverEvents(self.events, context.clock),
                 clock=context.clock,
             ),
-            factory=self._factory,
+            factory=self.factory,
             subscriptions=self.topic_subscriptions,
             takeovers=self.takeovers,
             maintenance=self.maintenance,
@@ -463,7 +463,7 @@ class BrokerParts:
             context.random,
             self.offset_mirror.wake,
         )
-        self.features.add(Groups, lambda topic: Groups(topic, shared))
+        self.factory.add_feature(Groups, lambda topic: Groups(topic, shared))
         self.offset_requests = OffsetRequests(requests)
         self.share_requests = ShareRequests(requests, context.store, context.send_position)
 
@@ -474,7 +474,7 @@ class BrokerParts:
         self.transactions = shared = TransactionContext(
             context.settings.transactions, context.clock, context.random, router.route
         )
-        self.features.add(Transactions, lambda topic: Transactions(topic, shared))
+        self.factory.add_feature(Transactions, lambda topic: Transactions(topic, shared))
         self.transaction_requests = TransactionRequests(requests, router)
 
     def _add_queues(self, context: BrokerContext, requests: RequestContext) -> None:
@@ -490,10 +490,10 @@ class BrokerParts:
             lambda: frozenset(one.incarnation for one in self.directory.all()),
             self.schemas.check_no_schema,
         )
-        self.features.add(Queues, lambda topic: Queues(topic, shared))
+        self.factory.add_feature(Queues, lambda topic: Queues(topic, shared))
         acceptor = QueueAcceptor(self.locator, self.topic_lifecycle)
         self.link_server.register("namespace", acceptor.accept)
-        self.features.add(MqttExchange, lambda topic: MqttExchange(topic, shared))
+        self.factory.add_feature(MqttExchange, lambda topic: MqttExchange(topic, shared))
         self.link_server.register("joined_namespace", partial(accept_exchange_link, self.locator))
         self.exchange_requests = ExchangeRequests(requests, router)
 
@@ -507,7 +507,7 @@ class BrokerParts:
             self.schemas.check_no_schema,
             self.default_retention,
         )
-        self.features.add(Mqtt, lambda topic: Mqtt(topic, shared))
+        self.factory.add_feature(Mqtt, lambda topic: Mqtt(topic, shared))
         self.link_server.register("mqtt_topic", partial(accept_mqtt_link, self.locator))
         self.mqtt_requests = MqttRequests(requests, self.links, self.link_server)
         self.membership.on_draining = self.mqtt_requests.draining

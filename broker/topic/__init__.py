@@ -4,7 +4,7 @@
 - `subscribing`: opens consumers, and creates and deletes subscriptions.
 - `feature`: the interface through which a feature plugs into a topic.
 - `context`: the objects that all topics of a broker share.
-- `factory`: creates `Topic` objects.
+- `factory`: creates `Topic` objects and their features.
 - `topic_state`: stores and recovers the state of subscriptions, producers and features.
 - `snapshots`: decides when that state is written as a snapshot.
 - `restore_gap`: skips offsets after a restore from a backup.

@@ -7,16 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.subscription import Subscription
 from ledger.managed_log import ManagedLog
 from magnetar.errors import LedgerFenced
 from magnetar.topic import TopicName
-
-if TYPE_CHECKING:
-    from broker.topic.topic import Topic
+from tenants.policies import TopicPolicies
 
 MAX_STORED_BYTES: Final = 128 << 10
 """The limit on the names in one record. Names that clients have chosen come first."""
@@ -27,32 +29,40 @@ _log = logging.getLogger(__name__)
 class DeadLetterTargets:
     """Writes the list after each change, in at most one task."""
 
-    __slots__ = ("_has_warned", "_task", "_topic")
+    __slots__ = ("_has_warned", "_is_closed", "_log", "_policies", "_subscriptions", "_task")
 
-    def __init__(self, topic: Topic) -> None:
-        self._topic = topic
+    def __init__(
+        self,
+        log: TopicLog,
+        subscriptions: Subscriptions[Subscription],
+        policies: Callable[[], TopicPolicies],
+    ) -> None:
+        self._log = log
+        self._subscriptions = subscriptions
+        self._policies = policies
         self._task: asyncio.Task[None] | None = None
-        self._has_warned = False
+        self._has_warned = self._is_closed = False
 
     def loaded(self) -> None:
         """Complete the list, which an owner of an earlier release has not written."""
-        if self._named() != self._topic.log.managed.record.dead_letter_topics:
+        if self._named() != self._log.managed.record.dead_letter_topics:
             self.store_soon()
 
     def store_soon(self) -> None:
         """Start to write the list, if it has changed."""
-        if self._task is None and not self._topic.closing:
+        if self._task is None and not self._is_closed:
             self._task = asyncio.create_task(self._run(), name="dead-letter targets")
 
     async def store(self) -> None:
         """Write the list until it is current. Raises LedgerFenced."""
-        log = self._topic.log.managed
+        log = self._log.managed
         while isinstance(log, ManagedLog) and self._named() != log.record.dead_letter_topics:
             await log.update_record(
                 lambda record: replace(record, dead_letter_topics=self._named())
             )
 
     def close(self) -> None:
+        self._is_closed = True
         if self._task is not None:
             self._task.cancel()
 
@@ -64,15 +74,15 @@ class DeadLetterTargets:
             self._task = None
 
     def _named(self) -> tuple[str, ...]:
-        topic = self._topic
+        sends_expired = self._policies().dead_letter_expired
         targets = {
             (not subscription.options.dead_letter_topic, subscription.dead_letter_target)
-            for subscription in topic.state.subscriptions.values()
+            for subscription in self._subscriptions.values()
             if not subscription.is_queue
             and (
                 subscription.options.dead_letter_topic
                 or subscription.max_deliveries
-                or topic.policies.dead_letter_expired
+                or sends_expired
             )
         }
         names: set[str] = set()
@@ -91,6 +101,6 @@ class DeadLetterTargets:
             _log.warning(
                 "%s: its subscriptions name %d dead-letter topics, which are too many to record;"
                 " turn delete_inactive_topics and subscription_expiry_ms off for those topics",
-                self._topic.name,
+                self._log.managed.record.name,
                 count,
             )

@@ -8,17 +8,25 @@ maintenance has run after it, for as long as the topic stays as it was then.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from hashlib import blake2b
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from broker.topic.compaction.compactor import Compactor
+from broker.topic.feature import TopicFeatures
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.retention.backlog_quota import BacklogQuota
+from broker.topic.retention.offloader import Offloader
+from broker.topic.retention.owed_keeper import OwedKeeper
+from broker.topic.retention.retention import Retention
+from broker.topic.retention.skipped import SkippedMessages
+from broker.topic.retention.topic_holds import Holds
+from broker.topic.subscriptions.by_name import Subscriptions
+from broker.topic.subscriptions.subscription import Subscription
 from magnetar.runtime.clock import Clock
 from metadata.unloaded_state import NEVER
 from tenants.policies import SETTINGS, PolicyGroup, TopicPolicies
-
-if TYPE_CHECKING:
-    from broker.topic.topic import Topic
 
 ROUNDS_FOR_WORK: Final = 3
 """One round sees that a cursor has stopped, one expires messages, and one finds nothing left."""
@@ -59,10 +67,52 @@ class Round(NamedTuple):
 class Deadlines:
     """Collects the deadlines of one loaded topic. All times are in ms since the epoch."""
 
-    __slots__ = ("_at_close", "_clock", "_last_round", "_loaded_ms", "_same_rounds", "_topic")
+    __slots__ = (
+        "_at_close",
+        "_clock",
+        "_compactor",
+        "_features",
+        "_holds",
+        "_last_round",
+        "_loaded_ms",
+        "_log",
+        "_offloader",
+        "_owed",
+        "_policies",
+        "_quota",
+        "_retention",
+        "_same_rounds",
+        "_skipped",
+        "_subscriptions",
+    )
 
-    def __init__(self, topic: Topic, clock: Clock) -> None:
-        self._topic = topic
+    def __init__(
+        self,
+        *,
+        log: TopicLog,
+        subscriptions: Subscriptions[Subscription],
+        features: TopicFeatures,
+        holds: Holds,
+        skipped: SkippedMessages,
+        retention: Retention,
+        quota: BacklogQuota,
+        compactor: Compactor,
+        owed: OwedKeeper,
+        offloader: Offloader,
+        policies: Callable[[], TopicPolicies],
+        clock: Clock,
+    ) -> None:
+        self._log = log
+        self._subscriptions = subscriptions
+        self._features = features
+        self._holds = holds
+        self._skipped = skipped
+        self._retention = retention
+        self._quota = quota
+        self._compactor = compactor
+        self._owed = owed
+        self._offloader = offloader
+        self._policies = policies
         self._clock = clock
         self._last_round = Round(0, None)
         self._same_rounds = 0
@@ -78,9 +128,8 @@ class Deadlines:
         self._same_rounds = 1 + self._same_rounds * (finished.state == self._last_round.state)
         self._last_round = finished
 
-    def close(self) -> None:
+    def close(self, *, is_in_use: bool) -> None:
         """Call this before the topic's clients and its pending work end."""
-        is_in_use = self._topic.in_use
         self._at_close = [self._clock.wall_ms()] if is_in_use else [*self._of_running_parts()]
 
     @property
@@ -100,34 +149,32 @@ class Deadlines:
         return min([NEVER, *times_ms])
 
     def _state(self) -> object:
-        topic = self._topic
-        to_offload = () if topic.offloader.unavailable else topic.offloader.due()
+        to_offload = () if self._offloader.unavailable else self._offloader.due()
         return (
             [info.ledger_id for info in to_offload],  # closing can add one that no round has tried
-            topic.policies,
-            topic.holds.kept_from(),
-            topic.log.end_ordinal,
-            topic.log.offsets.start,
-            topic.log.compacted_run,
+            self._policies(),
+            self._holds.kept_from(),
+            self._log.end_ordinal,
+            self._log.offsets.start,
+            self._log.compacted_run,
         )
 
     def _exact_ms(self) -> Iterator[int]:
         yield from self._of_running_parts() if self._at_close is None else self._at_close
-        yield from self._topic.offloader.deadlines_ms()  # also of the ledger that closing has ended
+        yield from self._offloader.deadlines_ms()  # also of the ledger that closing has ended
 
     def _of_running_parts(self) -> Iterator[int]:
-        topic = self._topic
-        for subscription in topic.durable_subscriptions():
-            yield from subscription.backlog_expiry.deadlines_ms()
-        for feature in topic.features:
+        for subscription in self._subscriptions.values():
+            if subscription.durable:
+                yield from subscription.backlog_expiry.deadlines_ms()
+        for feature in self._features:
             yield from feature.deadlines_ms()
-        yield from topic.quota.deadlines_ms()
+        yield from self._quota.deadlines_ms()
 
     def _possible_ms(self) -> Iterator[int]:
-        topic = self._topic
-        yield from topic.skipped.possible_deadlines_ms()
-        yield from topic.retention.possible_deadlines_ms()
-        yield from topic.quota.possible_deadlines_ms()
-        yield from topic.compactor.possible_deadlines_ms()
-        if topic.owed.runs.state.ledgers:
+        yield from self._skipped.possible_deadlines_ms()
+        yield from self._retention.possible_deadlines_ms()
+        yield from self._quota.possible_deadlines_ms()
+        yield from self._compactor.possible_deadlines_ms()
+        if self._owed.runs.state.ledgers:
             yield 0

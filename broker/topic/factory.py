@@ -1,10 +1,11 @@
-"""Creates the `Topic` objects of a broker."""
+"""Creates the `Topic` objects of a broker, and their features."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
 from broker.topic.context import TopicContext
+from broker.topic.feature import Feature, TopicFeature
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import MeterRegistry
 from broker.topic.topic import Topic
@@ -21,11 +22,17 @@ class TopicFactory:
         self._context = context
         self._meters = meters
         self._on_closed = on_closed
+        self._creators: dict[type[TopicFeature], Callable[[Topic], TopicFeature]] = {}
+
+    def add_feature(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
+        """Register a feature. Raises ValueError if a record's kind is taken, or its class wrong."""
+        self._context.features.add(feature)
+        self._creators[feature] = create
 
     def create(self, name: str, log: TopicLog, policies: TopicPolicies) -> Topic:
         """Create a topic on an open log. The caller must then load or abandon the topic."""
         meters = self._meters.acquire(TopicName.parse(name))
-        topic = Topic(name, log, policies, meters, self._context, self._closed)
+        topic = Topic(name, log, policies, meters, self._context, self._creators, self._closed)
         topic.standby = policies.standby(self._context.site.peers.own_name)
         return topic
 

@@ -1,6 +1,6 @@
 """The interface through which a feature plugs into a topic.
 
-A broker registers each feature once, in its `FeatureTable`. A topic creates its instance of a
+A broker registers each feature once, at its `TopicFactory`. A topic creates its instance of a
 feature when a request opens it, or when the state ledger has one of its records. A topic that does
 not use a feature therefore pays nothing for it.
 """
@@ -8,17 +8,16 @@ not use a feature therefore pays nothing for it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, TypeVar, cast
 
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.retention.holds import Hold, KindBacklog
+from broker.topic.retention.owed import Owed
 from broker.topic.state.record_format import FeatureRecord, RecordFormat
 from broker.topic.state.record_table import RecordTable, types_of
+from broker.topic.state.replication_state import ReplicationState
+from broker.topic.subscriptions.subscription import Subscription
 from magnetar.errors import MagnetarError
-
-if TYPE_CHECKING:
-    from broker.topic.retention.holds import Hold, KindBacklog
-    from broker.topic.retention.owed import Owed
-    from broker.topic.subscriptions.subscription import Subscription
-    from broker.topic.topic import Topic
 
 
 class TopicFeature:
@@ -86,7 +85,7 @@ class TopicFeature:
     # --- events
 
     @staticmethod
-    def is_needed(topic: Topic) -> bool:
+    def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         """Return whether a loading topic needs the feature even without any of its records."""
         return False
 
@@ -94,7 +93,7 @@ class TopicFeature:
         """Start its work after recovery. This is not called if a request opens it later."""
 
     @staticmethod
-    def follows_peers(topic: Topic) -> bool:
+    def follows_peers(log: TopicLog) -> bool:
         """Return whether a peer's batch may start the feature."""
         return True
 
@@ -141,11 +140,11 @@ class FeatureTable:
 
     def __init__(self) -> None:
         self.records = RecordTable()
-        self.factories: dict[type[TopicFeature], Callable[[Topic], TopicFeature]] = {}
+        self.features: list[type[TopicFeature]] = []
         self.by_record: dict[type, type[TopicFeature]] = {}
         self.with_producers: list[type[TopicFeature]] = []
 
-    def add(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
+    def add(self, feature: type[TopicFeature]) -> None:
         """Register a feature. Raises ValueError if a record's kind is taken, or its class wrong."""
         types = types_of(feature.records)
         if plain := [one.__name__ for one in types if not issubclass(one, FeatureRecord)]:
@@ -154,7 +153,7 @@ class FeatureTable:
                 " subclass FeatureRecord"
             )
         self.records.add(feature.records)
-        self.factories[feature] = create
+        self.features.append(feature)
         self.by_record.update(dict.fromkeys(types, feature))
         if feature.producer_prefix:
             self.with_producers.append(feature)
@@ -163,11 +162,17 @@ class FeatureTable:
 class TopicFeatures:
     """The features that one topic uses. It iterates over them in the order of their creation."""
 
-    __slots__ = ("_table", "_topic", "created")
+    __slots__ = ("_create", "_refuse_if_closing", "_table", "created")
 
-    def __init__(self, topic: Topic, table: FeatureTable) -> None:
-        self._topic = topic
+    def __init__(
+        self,
+        table: FeatureTable,
+        create: Callable[[type[TopicFeature]], TopicFeature],
+        refuse_if_closing: Callable[[], None],
+    ) -> None:
         self._table = table
+        self._create = create
+        self._refuse_if_closing = refuse_if_closing
         self.created: tuple[TopicFeature, ...] = ()  # one may open another during a loop
 
     def __iter__(self) -> Iterator[TopicFeature]:
@@ -182,9 +187,9 @@ class TopicFeatures:
 
     def open(self, feature: type[Feature]) -> Feature:
         """Like `get`, but create the instance. Raises NotOwner if the topic is closing."""
-        self._topic.refuse_if_closing()
+        self._refuse_if_closing()
         if (found := self.get(feature)) is None:
-            found = cast(Feature, self._table.factories[feature](self._topic))
+            found = cast(Feature, self._create(feature))
             self.created += (found,)
         return found
 
@@ -192,17 +197,17 @@ class TopicFeatures:
         """Pass a stored record to the feature that has registered it."""
         self.open(self._table.by_record[type(record)]).restore(record)
 
-    async def expect_copy(self, producer_name: str) -> None:
+    async def expect_copy(self, producer_name: str, log: TopicLog) -> None:
         """Start the feature, if any, that has written a replicated batch in its own cluster."""
         for feature in self._table.with_producers:
             is_own = producer_name.startswith(feature.producer_prefix)
-            if is_own and feature.follows_peers(self._topic):
+            if is_own and feature.follows_peers(log):
                 await self.open(feature).expect_copy()
 
-    def loaded(self) -> None:
+    def loaded(self, log: TopicLog, replication: ReplicationState) -> None:
         """Start the features of a recovered topic."""
-        for feature in self._table.factories:
-            if feature.is_needed(self._topic):
+        for feature in self._table.features:
+            if feature.is_needed(log, replication):
                 self.open(feature)
         for one in self.created:
             one.loaded()

@@ -6,18 +6,19 @@ Such a producer prevents automatic resizes for a day, whichever broker owns the 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from broker.topic.log.topic_log import TopicLog
+from broker.topic.publishing.publishing import Publishing
 from ledger.managed_log import ManagedLog
 from magnetar.errors import LedgerFenced
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from tenants.partition_range import partition_range
-
-if TYPE_CHECKING:
-    from broker.topic.topic import Topic
+from tenants.policies import TopicPolicies
 
 STEP_MS: Final = 3_600_000
 """The stored time is this far ahead, so that producers cause at most one write in this period."""
@@ -26,32 +27,40 @@ STEP_MS: Final = 3_600_000
 class OwnRouting:
     """Keeps the stored time at or after the last use, with at most one task."""
 
-    __slots__ = ("_clock", "_task", "_topic")
+    __slots__ = ("_clock", "_is_closed", "_log", "_policies", "_publishing", "_task")
 
-    def __init__(self, topic: Topic, clock: Clock) -> None:
-        self._topic = topic
+    def __init__(
+        self,
+        log: TopicLog,
+        publishing: Publishing,
+        policies: Callable[[], TopicPolicies],
+        clock: Clock,
+    ) -> None:
+        self._log = log
+        self._publishing = publishing
+        self._policies = policies
+        self._is_closed = False
         self._clock = clock
         self._task: asyncio.Task[None] | None = None
 
     @property
     def last_ms(self) -> int:
         """The time of the last use, which may be up to `STEP_MS` too late, or 0."""
-        publishing = self._topic.publishing
+        publishing = self._publishing
         is_connected = any(one.chooses_partition for one in publishing.producers.values())
         seen_ms = self._clock.wall_ms() if is_connected else publishing.own_routing_ended_ms
-        return max(seen_ms, self._topic.log.managed.record.own_routing_ms)
+        return max(seen_ms, self._log.managed.record.own_routing_ms)
 
     def producer_opened(self) -> None:
         """Start to store a use. Without the policy, that can wait for the next maintenance."""
-        topic = self._topic
-        is_resizable = partition_range(topic.policies.auto_resize_partitions).highest > 0
-        if is_resizable and self._task is None and not topic.closing:
+        is_resizable = partition_range(self._policies().auto_resize_partitions).highest > 0
+        if is_resizable and self._task is None and not self._is_closed:
             self._task = asyncio.create_task(self._run(), name="own routing")
 
     async def store(self) -> None:
         """Write the time, if the stored one is too early. Raises LedgerFenced."""
-        log = self._topic.log.managed
-        if not isinstance(log, ManagedLog) or TopicName.parse(self._topic.name).partition < 0:
+        log = self._log.managed
+        if not isinstance(log, ManagedLog) or TopicName.parse(log.record.name).partition < 0:
             return
         if (last_ms := self.last_ms) > log.record.own_routing_ms:
             await log.update_record(
@@ -59,6 +68,7 @@ class OwnRouting:
             )
 
     def close(self) -> None:
+        self._is_closed = True
         if self._task is not None:
             self._task.cancel()
 

@@ -259,7 +259,7 @@ class Subscribing:
         if found is None:
             floor = max(floor, self._log.offsets.start)
             if durable:
-                self._topic.skipped.subscribing(name, floor)
+                self._topic.skipped.subscribing(name, floor, self._topic.holds)
             found = self._make(
                 name, kind, floor, durable=durable, created_ms=created_ms or self._clock.wall_ms()
             )
@@ -281,7 +281,7 @@ class Subscribing:
         It starts at the ordinal (message number) `floor`. This method does not wait until the
         subscription is stored.
         """
-        self._topic.skipped.subscribing(name, floor)
+        self._topic.skipped.subscribing(name, floor, self._topic.holds)
         record = SubscriptionCreated(name, kind, floor, self._clock.wall_ms())
         added = self._by_name[name] = self.restored(record)
         self._topic.state.write(record, lambda _error: None)

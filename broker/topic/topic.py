@@ -27,7 +27,7 @@ from broker.topic.deadlines import Deadlines
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.throttle import topic_limit
-from broker.topic.feature import TopicFeatures
+from broker.topic.feature import TopicFeature, TopicFeatures
 from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.forwarding.dead_letters import TopicDeadLetters
 from broker.topic.forwarding.forward_queue import is_forwarding
@@ -51,12 +51,13 @@ from broker.topic.replication.topic_replication import TopicReplication
 from broker.topic.retention.backlog_quota import BacklogQuota
 from broker.topic.retention.backlog_summary import BacklogSummary
 from broker.topic.retention.expiry_timer import ExpiryTimer
-from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, SKIPPED, Holds
+from broker.topic.retention.holds import COMPACTION, FIRST_SUBSCRIPTION, SKIPPED
 from broker.topic.retention.memory_keeper import MemoryKeeper
 from broker.topic.retention.offloader import Offloader
 from broker.topic.retention.owed_keeper import OwedKeeper
 from broker.topic.retention.retention import Retention
 from broker.topic.retention.skipped import SkippedMessages
+from broker.topic.retention.topic_holds import Holds
 from broker.topic.retention.truncation import close_ledgers, truncate
 from broker.topic.schedule.remaining import delayed_messages_error
 from broker.topic.schedule.schedule import Schedule
@@ -109,6 +110,7 @@ class Topic:
         policies: TopicPolicies,
         meters: Meters,
         context: TopicContext,
+        creators: Mapping[type[TopicFeature], Callable[[Topic], TopicFeature]],
         on_closed: Callable[[Topic], None],
     ) -> None:
         limits, clock, counters = context.limits, context.clock, context.counters
@@ -139,7 +141,9 @@ class Topic:
             self.tenant_quota.dispatch,
         )
         self.subscribe_rate = SubscribeRate(policies, limits.consumers_per_subscription)
-        self.features = TopicFeatures(self, context.features)
+        self.features = TopicFeatures(
+            context.features, lambda feature: creators[feature](self), self.refuse_if_closing
+        )
         self.write_timer = context.write_timer
         self.subscribing = Subscribing(self, limits, clock)
         self.state = TopicState(log, self.features, context, self.subscribing.restored, self.fail)
@@ -148,13 +152,6 @@ class Topic:
         self.compactor = Compactor(self, context.compaction)
         self.owed = OwedKeeper(self, context.compaction)
         self.offloader = Offloader(self, context.offload)
-        self.holds = Holds(self)
-        self.skipped = SkippedMessages(self, clock, limits.skipped_retention_s)
-        self.retention = Retention(self, log, self.state, clock)
-        self.quota = BacklogQuota(self, log, clock)
-        self.backlogs = BacklogSummary(log, self.holds, self.compactor, self.owed.runs)
-        self.expiry_timer = ExpiryTimer(self, clock)
-        self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.schedule = Schedule(
             host=self,
             log=log,
@@ -169,6 +166,29 @@ class Topic:
         self.replication = TopicReplication(
             Replica(self, self.state, context.site), context.forwarding.forwarder.stats
         )
+        self.skipped = SkippedMessages(
+            log=log,
+            subscriptions=self.state.subscriptions,
+            tenant=self.tenant_quota,
+            write_state=self.write_state,
+            clock=clock,
+            retention_s=limits.skipped_retention_s,
+        )
+        self.holds = Holds(
+            log=log,
+            subscriptions=self.state.subscriptions,
+            features=self.features,
+            replication=self.replication,
+            compactor=self.compactor,
+            owed=self.owed,
+            skipped=self.skipped,
+            policies=self._current_policies,
+        )
+        self.retention = Retention(self, log, self.state, clock)
+        self.quota = BacklogQuota(self, log, clock)
+        self.backlogs = BacklogSummary(log, self.holds, self.compactor, self.owed.runs)
+        self.expiry_timer = ExpiryTimer(self, clock)
+        self.publish_gate = PublishGate(log, self.quota, self.tenant_quota, self.release_producers)
         self.publishing = Publishing(
             host=self,
             log=log,
@@ -181,9 +201,11 @@ class Topic:
         )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)
-        self.dead_letter_targets = DeadLetterTargets(self)
+        self.dead_letter_targets = DeadLetterTargets(
+            log, self.state.subscriptions, self._current_policies
+        )
         self.layout = PartitionLayout(self, limits, clock)
-        self.own_routing = OwnRouting(self, clock)
+        self.own_routing = OwnRouting(log, self.publishing, self._current_policies, clock)
         self.pulls = PullSessions(self, clock, limits.pull)
         self.fetcher: Fetcher | None = None
         self.memory: MemoryKeeper | None = None
@@ -200,7 +222,23 @@ class Topic:
         self.loaded_s = clock.monotonic_s()
         self.last_used_s: float = self.loaded_s
         self.inactivity = Inactivity(self, clock)
-        self.deadlines = Deadlines(self, clock)
+        self.deadlines = Deadlines(
+            log=log,
+            subscriptions=self.state.subscriptions,
+            features=self.features,
+            holds=self.holds,
+            skipped=self.skipped,
+            retention=self.retention,
+            quota=self.quota,
+            compactor=self.compactor,
+            owed=self.owed,
+            offloader=self.offloader,
+            policies=self._current_policies,
+            clock=clock,
+        )
+
+    def _current_policies(self) -> TopicPolicies:
+        return self.policies
 
     async def load(self) -> None:
         """Recover the topic from its state ledger and the tail of its log.
@@ -218,7 +256,7 @@ class Topic:
         self.refuse_if_closing()
         await self.replication.load()
         self.refuse_if_closing()
-        self.features.loaded()
+        self.features.loaded(self.log, self.state.replication)
         self.forward_queues.resume()
         for subscription in self.state.subscriptions.values():
             subscription.loaded(replicated=subscription.name in self.replication.subscriptions)
@@ -426,7 +464,7 @@ class Topic:
 
     async def expect_copy(self, producer_name: str) -> None:
         """Let the features prepare for a peer's batch, before it is stored."""
-        await self.features.expect_copy(producer_name)
+        await self.features.expect_copy(producer_name, self.log)
 
     def entry_stored(self, size_bytes: int) -> None:
         """Handle an entry that was appended to the log because its delayed messages became due.
@@ -641,7 +679,7 @@ class Topic:
         self.state.forget_sources(self._clock.wall_ms())
         self.maintain_features()
         self.holds.refresh()
-        self.skipped.maintain()
+        self.skipped.maintain(self.holds)
         if not self.schedule.unlogged:
             self.state.cleared.schedule_emptied()
         with limited_wait():
@@ -774,7 +812,7 @@ class Topic:
             subscription.absences.expire_all()  # the next owner would not know of these (I30)
         self.closing = True
         self.inactivity.close()
-        self.deadlines.close()
+        self.deadlines.close(is_in_use=self.in_use)
         self.state.snapshots.stop()
         self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")

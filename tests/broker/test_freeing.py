@@ -183,7 +183,7 @@ def test_the_connections_and_features_of_a_port_are_freed(cluster, port):
     async def unload_all():
         await assert_freed(watch(*CONNECTIONS))
         assert watch({KAFKA: Groups, MQTT: Mqtt, AMQP: Queues}.get(port, Transactions))
-        watched = watch(*TOPICS, *STREAMS, *cluster.nodes[0].broker.parts.features.factories)
+        watched = watch(*TOPICS, *STREAMS, *cluster.nodes[0].broker.parts.features.features)
         for node in cluster.nodes:
             await node.broker.registry.unload_all()
         await assert_freed(watched)

@@ -209,7 +209,7 @@ CATALOG = (
     Mutant(
         "skipped_messages_are_freed",
         "a first subscription at the end deletes a topic's unread messages",
-        (Change("broker/topic/retention/holds.py", "yield skipped", "pass"),),
+        (Change("broker/topic/retention/topic_holds.py", "yield skipped", "pass"),),
         sites=1,
         steps=("skip_unread",),
         symptom="skipped messages are left",
@@ -479,7 +479,7 @@ CATALOG = (
         "I1: a message is confirmed because its sequence id is in the range of a stored batch",
         (
             Change(
-                "broker/topic/publishing/producer_session.py",
+                "broker/topic/publishing/producer.py",
                 "self.compares_repeats = access.compares_repeats",
                 "self.compares_repeats = False",
             ),

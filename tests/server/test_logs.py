@@ -174,7 +174,7 @@ async def test_requests_are_logged_under_one_id(stream: io.StringIO, tmp_path: P
     [batch] = re.findall(r"sending a batch as request ([\w-]+)", log)
     assert loggers_of(batch, log) == {
         "magnetar.sending.producer",
-        "broker.topic.publishing.producer_session",
+        "broker.topic.publishing.producer",
         "bookie.server",
     }
     assert loggers_of("by-sdk", log) >= {"magnetar.links.connection", "audit"}

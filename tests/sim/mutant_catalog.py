@@ -407,7 +407,7 @@ CATALOG: tuple[Mutant, ...] = (
         "trim_beyond_cursor",
         "M6: ledgers are trimmed by the end of the log instead of the cursors",
         (
-            "broker/topic/retention/holds.py",
+            "broker/topic/retention/topic_holds.py",
             "one.durable_floor, one.durable)",
             "one.durable_floor, False)",
         ),
@@ -1098,7 +1098,7 @@ CATALOG: tuple[Mutant, ...] = (
         "copy_trimmed_before_sent",
         "G3: trimming does not wait for peers",
         (
-            "broker/topic/retention/holds.py",
+            "broker/topic/retention/topic_holds.py",
             "Hold(PEER, peer, floor)",
             "Hold(PEER, peer, floor, False)",
         ),
@@ -1404,8 +1404,8 @@ CATALOG: tuple[Mutant, ...] = (
         "compaction_retention_does_not_wait",
         "C5: retention deletes uncompacted messages",
         (
-            "broker/topic/retention/holds.py",
-            "(uncompacted := topic.compactor.needed_from) is not None:",
+            "broker/topic/retention/topic_holds.py",
+            "(uncompacted := self._compactor.needed_from) is not None:",
             "(uncompacted := None) is not None:",
         ),
         ("broker/topic/retention/retention.py", " or compactor.needed_from is None:", " or True:"),
@@ -2137,9 +2137,9 @@ CATALOG: tuple[Mutant, ...] = (
         "mqtt_log_deleted_before_copy",
         "T10: retention deletes the log although the copy has failed or is still being written",
         (
-            "broker/topic/retention/holds.py",
-            "once_copied and self._topic.owed.can_copy",
-            "self._topic.owed.can_copy",
+            "broker/topic/retention/topic_holds.py",
+            "once_copied and self._owed.can_copy",
+            "self._owed.can_copy",
         ),
         workload="mqtt",
     ),

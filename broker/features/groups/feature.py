@@ -20,9 +20,11 @@ from broker.features.groups.share_members import ShareMembers
 from broker.features.groups.store import GroupStore
 from broker.features.groups.translation import Translation
 from broker.topic.feature import TopicFeature
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
 from broker.topic.state.record_format import FeatureRecord
+from broker.topic.state.replication_state import ReplicationState
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
 from metadata.unloaded_state import UnloadedState
@@ -123,8 +125,8 @@ class Groups(TopicFeature):
         return "it stores consumer groups" if self._store.commits else ""
 
     @staticmethod
-    def is_needed(topic: Topic) -> bool:
-        return bool(topic.state.replication.groups)
+    def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
+        return bool(replication.groups)
 
     def loaded(self) -> None:
         self.commits.sample(self.positions)
@@ -137,7 +139,8 @@ class Groups(TopicFeature):
 
     def _translate_soon(self) -> None:
         topic = self._topic
-        if self.is_needed(topic) or (self.positions and topic.policies.replicate_subscriptions):
+        has_cursors = self.is_needed(topic.log, topic.state.replication)
+        if has_cursors or (self.positions and topic.policies.replicate_subscriptions):
             self._context.on_commit()
 
     def maintain(self) -> None:

@@ -208,7 +208,8 @@ def _mirrored(topic: TopicName, group: str, commit: Commit) -> MirroredOffset:
 def _proposals(topic: Topic) -> list[MirroredOffset]:
     if topic.closing or not topic.state.replication.tracking:
         return []
-    groups = topic.features.open(Groups) if Groups.is_needed(topic) else topic.features.get(Groups)
+    is_needed = Groups.is_needed(topic.log, topic.state.replication)
+    groups = topic.features.open(Groups) if is_needed else topic.features.get(Groups)
     return [] if groups is None else groups.translation.proposals()
 
 

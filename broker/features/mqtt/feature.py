@@ -19,8 +19,10 @@ from broker.features.mqtt.stats import (
     stored_from,
 )
 from broker.topic.feature import TopicFeature
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import Hold, HoldKind, KindBacklog
 from broker.topic.retention.owed import Owed
+from broker.topic.state.replication_state import ReplicationState
 from broker.topic.topic import Topic
 from magnetar.admin.topic_values import MqttStats
 from magnetar.errors import MagnetarError
@@ -145,15 +147,15 @@ class Mqtt(TopicFeature):
         return f"it has {count:,} retained MQTT messages" if count else ""
 
     @staticmethod
-    def is_needed(topic: Topic) -> bool:
-        return bool(topic.log.managed.record.retained.ledgers)
+    def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
+        return bool(log.managed.record.retained.ledgers)
 
     def loaded(self) -> None:
         self.open_coordinator()
 
     @staticmethod
-    def follows_peers(topic: Topic) -> bool:
-        return topic.memory is None
+    def follows_peers(log: TopicLog) -> bool:
+        return log.managed.persistent
 
     async def expect_copy(self) -> None:
         """Start routing before a peer cluster's messages are stored.

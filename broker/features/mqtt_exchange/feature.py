@@ -15,8 +15,10 @@ from broker.features.mqtt_exchange.forwarder import Forwarder
 from broker.features.mqtt_exchange.records import Forwarded
 from broker.features.queues.context import QueueContext
 from broker.topic.feature import TopicFeature
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind
+from broker.topic.state.replication_state import ReplicationState
 from broker.topic.topic import Topic
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
@@ -44,12 +46,12 @@ class MqttExchange(TopicFeature):
         self._is_writing = False
 
     @staticmethod
-    def is_needed(topic: Topic) -> bool:
+    def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
         """Return whether this is a persistent topic named `mqtt`.
 
         It has the feature even without the policy, so that it notices a change of policy at once.
         """
-        return topic.name.endswith(f"/{DEFAULT_TOPIC}") and topic.memory is None
+        return log.managed.persistent and log.managed.record.name.endswith(f"/{DEFAULT_TOPIC}")
 
     def restore(self, record: Forwarded) -> None:
         self._position, self._durable_ordinal = record, record.ordinal or 0

@@ -18,7 +18,9 @@ from broker.features.transactions.records import CoordinatorRecord
 from broker.features.transactions.store import TransactionStore
 from broker.features.transactions.transactional_ids import TransactionalIds
 from broker.topic.feature import TopicFeature
+from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import TRANSACTION, Hold
+from broker.topic.state.replication_state import ReplicationState
 from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError
 
@@ -74,8 +76,8 @@ class Transactions(TopicFeature):
         return bool(self.store.unfinished)
 
     @staticmethod
-    def is_needed(topic: Topic) -> bool:
-        return bool(topic.log.transactions.open)
+    def is_needed(log: TopicLog, replication: ReplicationState) -> bool:
+        return bool(log.transactions.open)
 
     def loaded(self) -> None:
         if self._topic.log.transactions.open:

@@ -2,7 +2,7 @@
 
 - `publishing`: opens and closes producers, and connects the parts below.
 - `host`: what they need of their topic.
-- `producer_session`: the broker's side of one producer, and all that handlers may ask.
+- `producer_session`, `producer`: one producer as its handler sees it, and as the parts below do.
 - `batch`: the one object for a batch, from its arrival to its receipt.
 - `appending`: the path of every batch.
 - `batch_checks`: verifies a batch, and finds the reasons to refuse it.

@@ -15,8 +15,8 @@ from broker.topic.publishing.backpressure import Backpressure
 from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.batch_checks import refusal_of, verified_header
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
+from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.producer_admission import ProducerAdmission
-from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.turn import PublishTurn
 from broker.topic.traffic import TrafficCounter
@@ -64,7 +64,7 @@ class Appending:
 
     def publish(
         self,
-        session: ProducerSession,
+        session: Producer,
         body: Buffer,
         header: EntryHeader | None,
         request: object,

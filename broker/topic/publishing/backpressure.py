@@ -10,7 +10,7 @@ from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.memory.share import Account
 from broker.topic.publishing.host import PublishingHost
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.rates.byte_budget import TOPIC_SHARE
 from broker.topic.schedule.schedule import Schedule
@@ -86,7 +86,7 @@ class Backpressure:
         self.credit_end = self._log.appended_bytes + room_bytes
         return room_bytes > 0
 
-    def must_wait(self, session: ProducerSession, size_bytes: int) -> bool:
+    def must_wait(self, session: Producer, size_bytes: int) -> bool:
         """See `ProducerSession.must_wait`."""
         if self._host.closing:  # it drops all batches, and `until_released` would not wait
             return False
@@ -98,11 +98,11 @@ class Backpressure:
         is_small = self.pending_bytes + size_bytes <= writes.small_bytes
         return not (session.has_waited_for_memory or is_small or self._log.has_memory)
 
-    def _blocks(self, session: ProducerSession) -> bool:
+    def _blocks(self, session: Producer) -> bool:
         is_behind = session.is_strict and bool(session.held)
         return self.congested or is_behind or session in self._throttle.waiting
 
-    async def until_released(self, session: ProducerSession, size_bytes: int) -> None:
+    async def until_released(self, session: Producer, size_bytes: int) -> None:
         """Wait until the producer may send again, or until the topic closes."""
         while self.must_wait(session, size_bytes):
             if self._blocks(session):

@@ -11,7 +11,7 @@ from ledger.position import Position
 from magnetar.entry import EntryHeader, Flag
 
 if TYPE_CHECKING:
-    from broker.topic.publishing.producer_session import ProducerSession
+    from broker.topic.publishing.producer import Producer
 
 
 class Batch(Receipt):
@@ -41,7 +41,7 @@ class Batch(Receipt):
     size_bytes: int
 
     def __init__(
-        self, session: ProducerSession, body: bytes, header: EntryHeader, request: object
+        self, session: Producer, body: bytes, header: EntryHeader, request: object
     ) -> None:
         self.session = session
         self.body = body

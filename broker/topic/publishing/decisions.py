@@ -17,7 +17,7 @@ from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.delayed_intake import Intake, Verdict
 from broker.topic.publishing.host import PublishingHost, PublishingState
 from broker.topic.publishing.message_policies import is_encrypted, unencrypted_error
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.resends import Resends
 from broker.topic.publishing.throttle import PublishThrottle
 from magnetar.entry import Flag, transaction_of
@@ -104,7 +104,7 @@ class Decisions:
         other.waiting.append(lambda _place: self._resume_held(session))
         return True
 
-    def _resume_held(self, session: ProducerSession) -> None:
+    def _resume_held(self, session: Producer) -> None:
         while session.held and not (session.closed or session.drops_waiting or self._host.closing):
             if self._waits_for_other_chain(session.held[0]):
                 return
@@ -113,7 +113,7 @@ class Decisions:
             self._take(batch)
         self.drop_held(session)
 
-    def drop_held(self, session: ProducerSession) -> None:
+    def drop_held(self, session: Producer) -> None:
         self._held.set(self._held.size_bytes - sum(len(batch.body) for batch in session.held))
         session.held.clear()
 

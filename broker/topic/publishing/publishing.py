@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 
 from broker.api.requests import (
     SHARED_ACCESS,
@@ -11,10 +10,7 @@ from broker.api.requests import (
     AccessMode,
     OnEnded,
     OnReceipts,
-    Pace,
-    Receipt,
 )
-from broker.api.transactions import ProducerEpoch, TransactionInfo
 from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
@@ -24,6 +20,7 @@ from broker.topic.publishing.delayed_intake import Intake
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
 from broker.topic.publishing.message_policies import unencrypted_error
+from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import Renumbering
@@ -31,11 +28,9 @@ from broker.topic.publishing.resends import Resends
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
 from broker.topic.publishing.turn import PublishTurn
-from broker.topic.publishing.unordered_ids import Content
 from broker.topic.schedule.schedule import Schedule
-from broker.topic.state.deduplication import BatchInFlight, Source
+from broker.topic.state.deduplication import BatchInFlight
 from broker.topic.state.producer_access import ProducerGrant
-from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
 from magnetar.errors import (
     ConnectionFailed,
@@ -74,7 +69,7 @@ class Publishing:
         turn: PublishTurn,
     ) -> None:
         self.host = host
-        self.turn = turn
+        self._turn = turn
         self._log = log
         self._state = state
         self._schedule = schedule
@@ -90,7 +85,6 @@ class Publishing:
         self.opening = 0
         """The number of producers that are opening or waiting for exclusive access."""
         self._renumbering = Renumbering(log, schedule, state)
-        self.scheduled_source = state.schedule.sources.get
         self._generated_names = 0
         self.throttle = PublishThrottle(
             host.policies,
@@ -143,14 +137,6 @@ class Publishing:
         """The bytes being written to the log or the schedule, or held back to keep their order."""
         return self.backpressure.pending_bytes
 
-    def pace_of(self, session: ProducerSession) -> Pace:
-        limits = self.throttle.limits
-        return Pace(
-            min((one.messages for one in limits if one.messages > 0), default=0),
-            min((one.size_bytes for one in limits if one.size_bytes > 0), default=0),
-            session in self.throttle.throttled,
-        )
-
     def policies_changed(self) -> None:
         self.backpressure.reset_credit()
         if self.throttle.follow(self.host.policies):
@@ -161,7 +147,7 @@ class Publishing:
         """Refuse new batches from the producers that route by another layout."""
         self.layout = layout
         for session in self.producers.values():
-            session.check_layout()
+            session.check_layout(layout)
 
     def loaded(self) -> None:
         """Start admitting producers after recovery."""
@@ -199,8 +185,7 @@ class Publishing:
             NotSupported: The access is exclusive, and the topic is not persistent.
         """
         self.host.refuse_if_closing()
-        created_ms = self._log.managed.record.created_ms
-        self._check_access(access, created_ms)
+        self._check_access(access, self._log.managed.record.created_ms)
         begins = not epoch  # a reconnecting producer still needs its receipts
         if begins:
             self.host.publish_gate.check_open()
@@ -238,14 +223,22 @@ class Publishing:
                 if known is None and not source.automatic:
                     source.partitions = access.partitions
                 session = ProducerSession(
-                    self,
-                    source,
-                    grant,
-                    reply,
-                    ended,
-                    access,
+                    topic=self.host,
+                    source=source,
+                    grant=grant,
+                    reply=reply,
+                    ended=ended,
+                    access=access,
+                    in_schedule=self._state.schedule.sources,
+                    next_turn=self._turn.next,
+                    on_closed=self._producer_closed,
+                    log=self._log,
+                    appending=self.appending,
+                    backpressure=self.backpressure,
+                    throttle=self.throttle,
+                    renumbering=self._renumbering,
+                    topic_layout=self.layout,
                 )
-                session.topic_created_ms = created_ms
                 session.is_counted = is_counted
                 session.may_send_dead_letters = self.host.may_send_dead_letters(name)
                 session.set_layout(access.layout)
@@ -277,36 +270,6 @@ class Publishing:
                 f"a producer named {name!r} is connected to {self.name} already; close it, or use"
                 " another name"
             )
-
-    def source_of(self, session: ProducerSession, *, delayed: bool) -> Source:
-        """Return a producer's deduplication state in the schedule or in the log."""
-        in_log = session.source
-        return self._state.schedule.sources.counterpart(in_log) if delayed else in_log
-
-    async def restart_unless_resent(
-        self,
-        session: ProducerSession,
-        sequence_id: int,
-        is_resent: Callable[[Content], bool],
-        *,
-        delayed: bool,
-    ) -> bool:
-        return await self._renumbering.restart_unless_resent(
-            session, sequence_id, is_resent, delayed=delayed
-        )
-
-    @property
-    def restored_below(self) -> int:
-        return self._log.gaps.restored_below
-
-    async def first_ordinal_of(self, receipt: Receipt) -> int:
-        if receipt.entry_id < 0 or not self._log.has_ledger(receipt.ledger_id):
-            return -1
-        try:
-            with limited_wait():
-                return (await self._log.entry_at(receipt.ledger_id, receipt.entry_id)).first_ordinal
-        except StoreUnavailable:  # the producer's later batches must not wait for the store
-            return -1
 
     def _check_quota(self, access: Access) -> None:
         if access.checks_quota and (refusal := self.host.publish_gate.quota_refusal()):
@@ -382,9 +345,7 @@ class Publishing:
             # Woken as well by every other batch, and by the end of the topic.
             await self.backpressure.waiters.wait()
 
-    def producer_closed(
-        self, session: ProducerSession, *, permanently: bool, expected: bool = False
-    ) -> None:
+    def _producer_closed(self, session: Producer, permanently: bool, expected: bool) -> None:
         """Remove a producer whose stream has ended.
 
         If `expected` is true, the producer was asked to reconnect, so its access is reserved for
@@ -407,10 +368,6 @@ class Publishing:
                 # Short-lived producers would otherwise fill the table.
                 idle_since_ms -= self._limits.automatic_source_idle_ms - CLOSED_NAME_MS
             self._state.sources.closed(session.source, idle_since_ms)
-
-    def transaction_of(self, producer: ProducerEpoch) -> TransactionInfo | None:
-        found = self._log.transactions.of_producer(producer)
-        return None if found is None else found.info
 
     async def until_stored(self, ordinal: int) -> None:
         """Wait until the messages before `ordinal` are stored. Raises NotOwner."""

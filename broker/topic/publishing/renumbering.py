@@ -13,7 +13,7 @@ from typing import Protocol
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone, done
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.unordered_ids import Content
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import Deduplication
@@ -53,7 +53,7 @@ class Renumbering:
 
     async def restart_unless_resent(
         self,
-        session: ProducerSession,
+        session: Producer,
         sequence_id: int,
         is_resent: Callable[[Content], bool],
         *,

@@ -20,7 +20,7 @@ from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.comparison import Comparison
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.originals import Originals
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer import Producer
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
@@ -72,7 +72,7 @@ class Resends:
         self._refuse = appending.refuse
         self._backpressure = backpressure
         self._duplicates = duplicates
-        self._queues: dict[ProducerSession, _Queue] = {}
+        self._queues: dict[Producer, _Queue] = {}
 
     def take(self, batch: Batch, source: Source) -> bool:
         """Return whether the batch has a used sequence id, and if so complete its receipt.
@@ -94,7 +94,7 @@ class Resends:
             pending.waiting.append(lambda _place: self._stored(resend, source))
         return True
 
-    def drop(self, session: ProducerSession) -> None:
+    def drop(self, session: Producer) -> None:
         """Give up the comparisons of a producer whose session has ended."""
         if (queue := self._queues.pop(session, None)) is not None:
             if queue.task is not None:
@@ -126,7 +126,7 @@ class Resends:
             problem = f"sequence id {batch.first} is below stored ones, but was never stored"
             self._refuse(batch, SequenceConflict(f"{problem}; send the message with a higher id"))
 
-    async def _compare_all(self, session: ProducerSession, queue: _Queue) -> None:
+    async def _compare_all(self, session: Producer, queue: _Queue) -> None:
         originals, resends = Originals(self._log, self._schedule), queue.resends
         try:
             while resends and (stored := resends[0].stored) is not None:

@@ -15,8 +15,9 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from broker.api.requests import Pace
 from broker.topic.publishing.batch import Batch
-from broker.topic.publishing.producer_session import ProducerSession
+from broker.topic.publishing.producer import Producer
 from broker.topic.rates.rate import Limit, Rate
 from broker.topic.rates.tenant_quota import TenantQuota
 from magnetar.runtime.clock import Clock
@@ -51,18 +52,26 @@ class PublishThrottle:
         self._tenant_taken = (0, 0)
         """The value of `taken` in the tenant's rate after `_paid` was charged."""
         self.on = bool(self.limits)
-        self.waiting: dict[ProducerSession, deque[Batch]] = {}
+        self.waiting: dict[Producer, deque[Batch]] = {}
         self._paid: Batch | None = None
         """The next batch to admit, if it has already been charged to the rate limit."""
         self._timer: asyncio.TimerHandle | None = None
-        self.throttled: dict[ProducerSession, asyncio.TimerHandle] = {}
+        self.throttled: dict[Producer, asyncio.TimerHandle] = {}
         """Maps each throttled producer to a timer that checks whether the throttling has ended."""
-        self._waited: set[ProducerSession] = set()
+        self._waited: set[Producer] = set()
 
     @property
     def limits(self) -> list[Limit]:
         """The limits that apply: the topic's, the tenant's, both or neither."""
         return [one.limit for one in (self._rate, self._tenant_rate) if one.limit]
+
+    def pace_of(self, session: Producer) -> Pace:
+        limits = self.limits
+        return Pace(
+            min((one.messages for one in limits if one.messages > 0), default=0),
+            min((one.size_bytes for one in limits if one.size_bytes > 0), default=0),
+            session in self.throttled,
+        )
 
     def follow(self, policies: TopicPolicies) -> bool:
         """Apply new limits, including to waiting batches. Return whether they changed."""
@@ -102,7 +111,7 @@ class PublishThrottle:
         now_s = self._clock.monotonic_s()
         return max(self._rate.wait_s(0, now_s), self._tenant_rate.wait_s(0, now_s))
 
-    def leave(self, session: ProducerSession) -> None:
+    def leave(self, session: Producer) -> None:
         """Drop a departed producer's queued batches, and refund their rate-limit tokens."""
         self._waited.discard(session)
         if (timer := self.throttled.pop(session, None)) is not None:
@@ -150,7 +159,7 @@ class PublishThrottle:
                 max(wait_s, MIN_PAUSE_S), self._serve
             )
 
-    def _check_still_throttled(self, session: ProducerSession) -> None:
+    def _check_still_throttled(self, session: Producer) -> None:
         if session in self._waited or session in self.waiting:
             self._waited.discard(session)
             self.throttled[session] = asyncio.get_running_loop().call_later(

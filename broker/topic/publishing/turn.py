@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 
-from broker.topic.publishing import producer_session
+from broker.topic.publishing import producer
 from magnetar.runtime.clock import Clock
 from serverlib.next_turn import NextTurn
 
-_receipt_log = logging.getLogger(producer_session.__name__)
+_receipt_log = logging.getLogger(producer.__name__)
 
 
 class PublishTurn:

@@ -1,6 +1,6 @@
 """Decides which of a topic's messages are kept, and deletes the others.
 
-- `holds`: lists who still needs the topic's messages.
+- `holds`, `topic_holds`: who may still need messages, and the list of those in one topic.
 - `skipped`: keeps the unread messages that the first subscription has skipped.
 - `retention`: deletes consumed ledgers.
 - `offloader`: moves closed ledgers to the object store.

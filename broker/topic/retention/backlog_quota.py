@@ -26,8 +26,9 @@ from typing import Protocol
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.replication.topic_replication import TopicReplication
-from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, Hold, Holds
+from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, Hold
 from broker.topic.retention.owed_keeper import OwedKeeper
+from broker.topic.retention.topic_holds import Holds
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from magnetar.errors import BacklogQuotaExceeded, MagnetarError
@@ -114,11 +115,6 @@ class BacklogQuota:
         self._held = False
         self.evicted: dict[str, int] = {}
         """The number of unconsumed messages that were dropped, by subscription."""
-        self.evicted_below = 0
-        """The ordinal (message number) below which the quota has evicted all messages.
-
-        Subscriptions and peers do not use it, because eviction advances their cursors.
-        """
 
     # --- checks on publishing
 
@@ -386,7 +382,8 @@ class BacklogQuota:
         if self._host.policies is not policies:
             return  # the policies changed during the reads, so another check will follow
         self._host.replication.give_up_below(keep_from)
-        self.evicted_below = max(self.evicted_below, keep_from)
+        holds = self._host.holds
+        holds.evicted_below = max(holds.evicted_below, keep_from)
         for subscription in list(self._host.durable_subscriptions()):
             before = subscription.backlog_messages
             subscription.drop_below(keep_from)

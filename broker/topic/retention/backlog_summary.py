@@ -16,8 +16,8 @@ from broker.topic.retention.holds import (
     SUBSCRIPTION,
     TRANSACTION,
     Hold,
-    Holds,
 )
+from broker.topic.retention.topic_holds import Holds
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.admin.topic_values import HoldStats

@@ -1,4 +1,4 @@
-"""Deletes the ledgers that nobody needs any more (see `holds`), once they are past their retention.
+"""Deletes the ledgers that nobody needs any more (`topic_holds`), once they are past retention.
 
 A size limit deletes a ledger only if the later ones still fill the limit.
 
@@ -23,9 +23,9 @@ from broker.topic.log.compacted_log import last_entry_of
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.tenant_quota import TenantQuota
 from broker.topic.retention.future_timestamps import FutureTimestamps
-from broker.topic.retention.holds import Holds
 from broker.topic.retention.offloader import Offloader
 from broker.topic.retention.owed_keeper import OwedKeeper
+from broker.topic.retention.topic_holds import Holds
 from broker.topic.topic_state import TopicState
 from ledger.position import Position
 from magnetar.ids import EntryId

@@ -11,14 +11,11 @@ from __future__ import annotations
 import asyncio
 import heapq
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
 
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.errors import MagnetarError
-
-if TYPE_CHECKING:
-    from broker.topic.schedule.requests import Requests
 
 LATE_MS: Final = 1_000
 """How far a due time must exceed the requested time for the message to be rescheduled.
@@ -76,10 +73,13 @@ class LateMessageMover:
     """
 
     def __init__(
-        self, messages: LateMessages, requests: Requests, on_moved: Callable[[], None]
+        self,
+        messages: LateMessages,
+        move: Callable[[Late], Awaitable[None]],
+        on_moved: Callable[[], None],
     ) -> None:
         self._messages = messages
-        self._requests = requests
+        self._move_one = move
         self._on_moved = on_moved
         self._task: asyncio.Task[None] | None = None
 
@@ -109,12 +109,7 @@ class LateMessageMover:
 
     async def _move(self, found: list[Late]) -> None:
         try:
-            await asyncio.gather(
-                *(
-                    self._requests.move(one.place, one.requested_ms, only_from=one.mark)
-                    for one in found
-                )
-            )
+            await asyncio.gather(*map(self._move_one, found))
         except MagnetarError as error:  # unless the topic is closing, they fire late
             _log.warning("cannot move late delayed messages to their requested time: %s", error)
         finally:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from broker.topic.schedule.core import Known, State
 from broker.topic.schedule.interface import ScheduledMessage, SchedulePage, ScheduleResult
+from broker.topic.schedule.late import Late
 from broker.topic.schedule.records import (
     TARGETS_PER_RECORD,
     BatchScheduled,
@@ -123,6 +124,10 @@ class Requests:
                 Target(known.mark, place), batch, deliver_at_ms, copied
             )
             return ScheduleResult.MOVED
+
+    async def move_late(self, late: Late) -> None:
+        """Move a message to its requested time, unless it has been changed since."""
+        await self.move(late.place, late.requested_ms, only_from=late.mark)
 
     async def find(self, place: SchedulePlace) -> tuple[Known | None, Due | None]:
         """Return a message's state, and its content if it is pending. Nothing is changed."""

@@ -147,7 +147,7 @@ class Schedule:
         self._something_stored = Waiters()
         self._requests = Requests(self)
         self.half_messages = HalfMessages(self, self._requests, clock)
-        self._late_mover = LateMessageMover(self.core.late, self._requests, self.fire)
+        self._late_mover = LateMessageMover(self.core.late, self._requests.move_late, self.fire)
         self._pauses = 0
         """Number of `pause_firing` calls that have not been undone.
 

@@ -63,7 +63,7 @@ class Bookmarks(TopicFeature):
 @pytest.fixture
 async def node(made):
     async with made.broker("b1") as running:
-        running.broker.parts.features.add(Bookmarks, Bookmarks)
+        running.broker.parts.factory.add_feature(Bookmarks, Bookmarks)
         yield running
 
 
@@ -170,11 +170,11 @@ def test_a_kind_of_record_has_one_owner(kind):
         records = Bookmarks.records._replace(readers={kind: None, 251: None})
 
     table = FeatureTable()
-    table.add(Groups, None)
+    table.add(Groups)
 
     with pytest.raises(ValueError, match=rf"kinds \[{kind}\] of state records are taken"):
-        table.add(Late, Late)
-    assert [*table.factories] == [Groups]
+        table.add(Late)
+    assert table.features == [Groups]
 
 
 def test_a_record_that_no_replay_would_pass_to_its_feature_is_refused():
@@ -187,8 +187,8 @@ def test_a_record_that_no_replay_would_pass_to_its_feature_is_refused():
     table = FeatureTable()
 
     with pytest.raises(ValueError, match=r"\['Plain'\].* subclass FeatureRecord"):
-        table.add(Forgetful, Forgetful)
-    table.add(Bookmarks, Bookmarks)
+        table.add(Forgetful)
+    table.add(Bookmarks)
 
 
 def test_the_core_names_no_protocol_and_no_coordinator():

@@ -27,7 +27,7 @@ async def test_a_batch_is_compared_once_its_original_is_stored() -> None:
         _, original, changed, repeat, new = publisher.receipts
         assert isinstance(changed.error, SequenceConflict) and not (repeat.error or new.error)
         assert repeat.repeats == ((2, 1, original.ledger_id, original.entry_id, 1),)
-        assert publisher.session.publishing.pending_bytes == 0
+        assert publisher.session._backpressure.pending_bytes == 0
 
 
 async def test_a_refused_overlap_ends_the_stream_so_that_later_batches_come_again() -> None:
@@ -58,7 +58,7 @@ async def test_a_batch_gets_no_answer_while_its_original_is_unavailable() -> Non
         await eventually(lambda: publisher.ended)
 
         assert isinstance(publisher.ended[0], ConnectionFailed) and not publisher.receipts
-        assert publisher.session.publishing.pending_bytes == 0
+        assert publisher.session._backpressure.pending_bytes == 0
         for bookie in made.ground.bookies.bookies.values():
             bookie.down = False
 
