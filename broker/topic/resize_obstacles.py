@@ -97,7 +97,7 @@ def _of_shrink(topic: Topic, partitions: int) -> Iterator[str]:
 def _of_recent_use(topic: Topic, now_ms: int) -> Iterator[str]:
     for subscription in topic.durable_subscriptions():
         is_waiting = now_ms - subscription.acknowledging.last_acknowledged_ms > UNACKNOWLEDGING_MS
-        if is_waiting and subscription.dispatcher.mode.guarded and subscription.messages_in_flight:
+        if is_waiting and subscription.view.mode.guarded and subscription.view.messages_in_flight:
             yield (
                 f"the consumers of subscription {subscription.name!r} hold messages without"
                 " acknowledging any, and would stop at a resize"
@@ -120,7 +120,7 @@ def _absent_names(topic: Topic) -> Iterator[str]:
 async def _risk_of_stopping(subscription: Subscription, log: TopicLog, now_ms: int) -> str:
     """An ordered subscription passes a resize only when it has acknowledged all before it (Z3)."""
     cursor = subscription.cursor
-    if not subscription.dispatcher.mode.guarded or not subscription.backlog_messages:
+    if not subscription.view.mode.guarded or not subscription.backlog_messages:
         return ""
     if _has_failed_message(subscription):
         return "has a failed message, which would hold up all keys at a resize"

@@ -110,6 +110,6 @@ class HandOffs:
         shared = len(subscription.consumers) + len(subscription.absences) > 1
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
             async with timeout_after(self._limits.settle_s if shared else ROUND_TRIPS_S):
-                while subscription.messages_in_flight:
+                while subscription.view.messages_in_flight:
                     await self._clock.sleep(POLL_INTERVAL_S)
                 await subscription.flushed()

@@ -83,7 +83,7 @@ def records_for(
                 raise _conflict(subscription, one[:2], "another transaction acknowledges it")
             if mask & subscription.cursor.mask(first, one.messages):
                 raise _conflict(subscription, one[:2], "it is already acknowledged")
-            if mask & subscription.exhausted_mask(one[:2]):
+            if mask & subscription.view.exhausted_mask(one[:2]):
                 raise _conflict(subscription, one[:2], "it is becoming a dead letter")
             wanted[first] = one._replace(mask=mask | (wanted[first].mask if first in wanted else 0))
     if cumulative:  # `reserve` needs its entry

@@ -12,7 +12,7 @@ from serverlib.metric_table import Value
 
 def dispatch_metrics(subscriptions: Sequence[Subscription]) -> dict[str, Value]:
     """Return the dispatch metrics, summed over all subscriptions."""
-    counts = [one.dispatch_counts() for one in subscriptions]
+    counts = [one.view.counts() for one in subscriptions]
     met = Counter(block for one in subscriptions for block in bounds_met(one))
     return {
         "unacknowledged_messages": sum(one.in_flight for one in counts),

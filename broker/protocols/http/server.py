@@ -170,7 +170,7 @@ class BrokerHttp:
                                 "type": one.kind.name.lower(),
                                 "consumers": len(one.consumers),
                                 "backlog": one.backlog_messages,
-                                "blocked": one.read_problem,
+                                "blocked": one.view.read_problem,
                             }
                             for one in topic.subscriptions()
                         ],

@@ -143,7 +143,7 @@ _TOPIC: Final[Mapping[str, _Line[Series] | _Sum]] = {
     ),
     "topic_throttled_subscriptions": _of_subscriptions(
         "Subscriptions and readers that a dispatch rate slows down.",
-        lambda one: one.throttled_by is not None,
+        lambda one: one.view.throttled_by is not None,
     ),
     "replication_sent_messages_total": _Line(
         "Messages that other clusters have confirmed.", lambda one: one.meters.replicated.messages
@@ -164,7 +164,7 @@ _SUBSCRIPTION: Final[Mapping[str, _Line[Subscription]]] = {
     ),
     "subscription_unacknowledged_messages": _Line(
         "Messages delivered and not acknowledged yet.",
-        lambda one: one.messages_in_flight,
+        lambda one: one.view.messages_in_flight,
     ),
     "subscription_delivered_messages_total": _Line(
         "Messages sent to consumers.", lambda one: one.traffic.messages

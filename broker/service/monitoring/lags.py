@@ -54,7 +54,7 @@ def of_loaded(topic: Topic) -> Iterator[Consuming]:
             name=one.name,
             backlog_messages=messages,
             oldest_ms=messages and topic.backlogs.estimated_ms(Hold(SUBSCRIPTION, one.name, 0)),
-            unacknowledged_messages=one.messages_in_flight,
+            unacknowledged_messages=one.view.messages_in_flight,
             consumers=len(one.consumers),
             is_durable=one.durable,
             totals=one.lag_totals,

@@ -316,12 +316,12 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
         totals = subscription.lag_totals
         backlog = subscription.backlog_messages
         if queue is not None and queue.subscription is subscription:
-            backlog = queue.length.messages + subscription.messages_in_flight
+            backlog = queue.length.messages + subscription.view.messages_in_flight
         yield _Reading(
             key=SeriesKey(SUBSCRIPTION.code, subscription.name),
             counts={subscription.traffic: subscription.traffic.messages},
             backlog=backlog,
-            held=subscription.messages_in_flight,
+            held=subscription.view.messages_in_flight,
             subscribed_ms=subscription.created_ms,
             acknowledged=totals.acknowledged,
             failed=totals.failed,
@@ -331,7 +331,7 @@ def _readings(topic: Topic) -> Iterator[_Reading]:
             key=SeriesKey(SUBSCRIPTION.code, name),
             counts={member.traffic: member.traffic.messages for member in members},
             backlog=max(member.backlog_messages for member in members),
-            held=sum(member.messages_in_flight for member in members),
+            held=sum(member.view.messages_in_flight for member in members),
             acknowledged=sum(member.lag_totals.acknowledged for member in members),
             failed=sum(member.lag_totals.failed for member in members),
         )

@@ -103,7 +103,7 @@ def _loaded_queue(topic: Topic, owner: str, now_s: float) -> QueueUsage | None:
     subscription = queue.subscription
     return QueueUsage(
         ready=queue.length.messages,
-        unacknowledged=subscription.messages_in_flight,
+        unacknowledged=subscription.view.messages_in_flight,
         consumers=queue.consumers,
         incoming=topic.publishing.traffic.read(now_s),
         outgoing=subscription.traffic.read(now_s),

@@ -7,7 +7,8 @@ may be sent now. Dispatch works in *passes*, and a *turn* is one iteration of th
 
 What other packages use:
 
-- `dispatcher`: runs the passes, and is the only way to the parts below.
+- `dispatcher`: runs the passes, and is the only way to change the parts below.
+- `view`: answers the questions about their state, and derives the statistics.
 - `consumer_session`, `consumer`: one consumer as its handler sees it, and as dispatch does.
 - `run_delivery`: several whole entries, which a handler encodes once for all subscriptions.
 - `host`, `dead_letter_port`: what dispatch needs from its subscription.
@@ -40,6 +41,5 @@ The work:
 - `partly_sent`: evicts the entries of queued messages, and reads them again.
 - `chunk_router`: sends all chunks of a message to one consumer.
 - `chunk_tracker`: drops repeated chunks, and keeps those of unfinished messages.
-- `report`: derives the statistics.
 - `masks`: helper functions for masks.
 """

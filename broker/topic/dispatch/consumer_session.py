@@ -20,6 +20,7 @@ from broker.api.requests import (
 from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.dispatcher import Dispatcher
+from broker.topic.dispatch.view import DispatchView
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
 from broker.topic.state.cursor import full_mask
@@ -46,6 +47,7 @@ class ConsumerHost(Protocol):
 
     name: str
     dispatcher: Dispatcher[ConsumerSession]
+    view: DispatchView
     consumed_log: ConsumedLog
     progress: Progress
 
@@ -116,6 +118,7 @@ class ConsumerSession(Consumer):
         "_dispatcher",
         "_ended",
         "_subscription",
+        "_view",
         "host",
         "missed_messages",
         "return_token",
@@ -144,6 +147,7 @@ class ConsumerSession(Consumer):
         )
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
+        self._view = subscription.view
         self._ended = ended
         self.host = request.host
         self.whole_topic = request.whole_topic
@@ -191,7 +195,7 @@ class ConsumerSession(Consumer):
     @property
     def has_capacity(self) -> bool:
         """Whether dispatch may send it a message now."""
-        return self._dispatcher.capacity_of(self) > 0
+        return self._view.capacity_of(self) > 0
 
     @property
     def has_in_flight(self) -> bool:
@@ -200,7 +204,7 @@ class ConsumerSession(Consumer):
 
     def has_entry(self, key: EntryKey) -> bool:
         """Return whether a message of this entry is in flight to the consumer."""
-        return bool(self._dispatcher.mask_in_flight(key, self))
+        return bool(self._view.mask_in_flight(key, self))
 
     def revoke_permits(self) -> None:
         """Send no more messages until `add_permits` is called."""
@@ -284,20 +288,19 @@ class ConsumerSession(Consumer):
 
     def redeliver_all(self, *, counted: bool) -> bool:
         """Redeliver all that this consumer has. Return False if the broker has not tracked it."""
-        keys = self._dispatcher.entries_in_flight(self)
+        keys = self._view.entries_in_flight(self)
         self.negative([MessagePosition(*key) for key in keys], counted=counted)
         self._subscription.start_again(self)
-        return not self._dispatcher.has_untracked
+        return not self._view.has_untracked
 
     def in_flight_through(self, last: MessagePosition) -> list[MessagePosition]:
         """Return this consumer's messages that a cumulative acknowledgement would cover."""
-        dispatcher = self._dispatcher
-        if not dispatcher.mode.cumulative:
+        if not self._view.mode.cumulative:
             return []
         last_key = last.ledger_id, last.entry_id
-        keys = dispatcher.entries_in_flight(self)
+        keys = self._view.entries_in_flight(self)
         found = [MessagePosition(*key) for key in keys if key < last_key]
-        if self.has_entry(last_key) and (span := dispatcher.span_of(last_key)) is not None:
+        if self.has_entry(last_key) and (span := self._view.span_of(last_key)) is not None:
             with suppress(InvalidArgument):
                 count = last.cumulative_mask_of(span[1]).bit_length()
                 found.append(MessagePosition(*last_key, batch_mask=full_mask(count)))
@@ -314,16 +317,16 @@ class ConsumerSession(Consumer):
 
     def is_tracked(self, key: EntryKey) -> bool:
         """Return whether an entry has messages that wait, or are in flight to any consumer."""
-        return self._dispatcher.span_of(key) is not None
+        return self._view.span_of(key) is not None
 
     def is_divided(self, key: EntryKey) -> bool:
         """Return whether several consumers have messages of an entry."""
-        return len(self._dispatcher.consumers_of(key)) > 1
+        return len(self._view.consumers_of(key)) > 1
 
     @property
     def has_divided(self) -> bool:
         """False if `is_divided` is false for every entry."""
-        return self._dispatcher.has_divided
+        return self._view.has_divided
 
     def give_back(self, positions: Sequence[MessagePosition]) -> None:
         """Redeliver prefetched messages in order, without incrementing their redelivery count."""

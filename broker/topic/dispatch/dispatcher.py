@@ -8,7 +8,7 @@ event loop.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Generic, TypeVar
 
 from broker.api.hash_ranges import HashRanges
@@ -20,7 +20,6 @@ from broker.topic.dispatch.entry_cache import EntryCache
 from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.failure import Failure
 from broker.topic.dispatch.host import DispatchHost
-from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.ordered_pass import OrderedPass
 from broker.topic.dispatch.outcomes import OutcomeHandler
@@ -28,23 +27,18 @@ from broker.topic.dispatch.outstanding import Outstanding
 from broker.topic.dispatch.partly_sent import PartlySentEntries
 from broker.topic.dispatch.picker import picker_for
 from broker.topic.dispatch.plain_pass import PlainPass
-from broker.topic.dispatch.report import capacity_reasons, counts_of, waiting_keys
 from broker.topic.dispatch.sender import Sender
-from broker.topic.dispatch.subscription_stats import Block, Blocked, DispatchCounts, WaitingKeys
 from broker.topic.dispatch.throttle import DispatchThrottle
-from broker.topic.dispatch.waiting import Wait
+from broker.topic.dispatch.view import DispatchView
 from broker.topic.log.compacted_log import CompactedLog, ReadableLog
 from broker.topic.log.filtered_log import FilteredLog
 from broker.topic.log.log_reader import LogReader
 from broker.topic.log.priority_reader import PriorityReader
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.rates.rate import Limit
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.redelivery import History
-from broker.topic.state.transaction_records import PendingEntry
 from ledger.position import Position
-from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock
 from serverlib.runtime.cycles import free_when_unused
@@ -53,9 +47,10 @@ C = TypeVar("C", bound=Consumer)
 
 
 class Dispatcher(Generic[C]):
-    """Delivers one subscription's messages to its consumers. It is the only way to its parts.
+    """Delivers one subscription's messages to its consumers. Only it changes its parts.
 
-    A reader, whose host has no name, never acknowledges, so its messages are not tracked.
+    `view` answers the questions about them. A reader, whose host has no name, never acknowledges,
+    so its messages are not tracked.
     """
 
     def __init__(
@@ -101,6 +96,7 @@ class Dispatcher(Generic[C]):
         self._partly_sent = PartlySentEntries(self._sender, clock, self.schedule)
         self.consumers: list[C] = []
         self.traffic = self._sender.traffic
+        self.view = DispatchView(self._sender, self._partly_sent, self.consumers)
         self.is_paused = True
         self.is_closed = False
         self.restarts = 0
@@ -381,32 +377,18 @@ class Dispatcher(Generic[C]):
         self._sender.capacity.forget(consumer)
         self.schedule()
 
-    def is_active(self, consumer: C) -> bool:
-        """Return whether the consumer is active rather than on standby."""
-        return self._picker.is_active(consumer)
-
-    def capacity_of(self, consumer: C) -> int:
-        """Return how many messages the consumer may get now."""
-        return self._sender.capacity.of(consumer)
-
     def serve_last(self, consumer: C) -> None:
         """Move a consumer to the end of the round-robin order."""
         self._picker.served(consumer)
 
-    def owner_of_hashes(self, first: int, last: int) -> Consumer | None:
-        """Return a consumer that has named a part of this hash range, or None."""
-        order = self._outstanding.order
-        ranges = None if order is None else order.ranges
-        return None if ranges is None else ranges.owner_within(first, last)
-
     def announce_end(self) -> None:
         """Tell the consumers of a terminated topic if no more messages can reach them."""
-        if not self.delivered_everything:
+        if not self.view.delivered_everything:
             return
         if self.mode.sharing and self._host.backlog_messages:
             return  # unacknowledged messages may still be redelivered to any consumer
         for consumer in self.consumers:
-            if not consumer.end_notified and self.is_active(consumer):
+            if not consumer.end_notified and self._picker.is_active(consumer):
                 consumer.end_notified = True
                 consumer.notify(ConsumerEvent.END_OF_TOPIC)
 
@@ -466,155 +448,5 @@ class Dispatcher(Generic[C]):
         self._outcomes.dead_letter(entry, mask, history.count, history.reason)
 
     def assume_sent_below(self, ordinal: int) -> None:
-        """Set `sent_end`, because clients have dropped their messages, or had another broker."""
+        """Set `view.sent_end`, because clients dropped their messages, or had another broker."""
         self._outstanding.assume_sent_below(ordinal)
-
-    # --- outstanding messages
-
-    @property
-    def sent_end(self) -> int:
-        """The ordinal after the highest one that a client may have. `restart` keeps it."""
-        return self._outstanding.sent_end
-
-    @property
-    def messages_in_flight(self) -> int:
-        return self._in_flight.messages
-
-    @property
-    def exhausted_messages(self) -> int:
-        """The number of messages that have no deliveries left, and are being dead-lettered."""
-        return self._waiting.messages[Wait.DEAD_LETTER]
-
-    @property
-    def has_divided(self) -> bool:
-        """False if no entry has ever been sent in several parts."""
-        return self._in_flight.has_divided
-
-    @property
-    def has_untracked(self) -> bool:
-        """Whether the dispatcher has stopped tracking some unacknowledged messages to save memory.
-
-        These messages are not lost. If their consumer leaves, dispatch restarts from the
-        subscription's first unacknowledged message.
-        """
-        return self._outstanding.has_untracked
-
-    def span_of(self, key: EntryKey) -> tuple[int, int] | None:
-        """Return an entry's first ordinal and size, if it has messages in flight or waiting."""
-        return self._outstanding.span_of(key)
-
-    def mask_in_flight(self, key: EntryKey, consumer: C | None = None) -> int:
-        """Return the messages of an entry that are in flight to a consumer, or to any."""
-        return self._in_flight.mask_of(key, consumer)
-
-    def tracked_mask(self, key: EntryKey) -> int:
-        """Return the messages of an entry that are in flight or waiting."""
-        return self._outstanding.tracked_mask(key)
-
-    def exhausted_mask(self, key: EntryKey) -> int:
-        """Return the `exhausted_messages` of an entry."""
-        return self._waiting.mask_of(key, Wait.DEAD_LETTER)
-
-    def masks_in_flight(self) -> dict[int, int]:
-        """Return the messages in flight, by the first ordinal of their entry."""
-        return dict(self._in_flight.masks())
-
-    def entries_in_flight(self, consumer: C) -> list[EntryKey]:
-        return self._in_flight.entries_of(consumer)
-
-    def consumers_of(self, key: EntryKey, mask: int = -1) -> list[Consumer]:
-        """Return the consumers to which these messages of an entry are in flight."""
-        return self._in_flight.consumers_of(key, mask)
-
-    def abort_epoch_of(self, key: EntryKey, bit: int) -> int | None:
-        """Return the abort epoch in which a message was sent, or None if it is not in flight."""
-        return self._in_flight.abort_epoch_of(key, bit)
-
-    def has_batch_in_flight_at(self, ordinal: int) -> bool:
-        return self._in_flight.begins_batch(ordinal)
-
-    def tracked_before(self, end: int) -> Iterator[PendingEntry]:
-        """Yield the messages in flight or waiting, of the entries that begin before `end`."""
-        for key in dict.fromkeys([*self._in_flight.entries_of(), *self._waiting.entries]):
-            if (span := self.span_of(key)) is not None and span[0] < end:
-                yield PendingEntry(*key, *span, self.tracked_mask(key))
-
-    def waiting_keys_of(self, key: EntryKey, mask: int) -> list[str]:
-        """Return the keys of some messages of a waiting entry, if the mode orders by key."""
-        entry = self._waiting.get(key)
-        keys = [entry.keys[index] for index in set_bits(mask)] if entry and entry.keys else []
-        return [one for one in keys if one is not None]
-
-    def returned_ordinals(self) -> list[int]:
-        """Return for each entry with messages to redeliver an ordinal up to the first of them."""
-        waiting = [entry.first_ordinal for entry in self._waiting]
-        return waiting + [piece.ordinal for piece in self._outstanding.redeliveries]
-
-    def chunks_needed_before(self, floor: int) -> list[int]:
-        """Return the ordinals below `floor` of the chunks whose message ends at or after it."""
-        return self._sender.chunk_tracker.needed_before(floor)
-
-    def early_chunks(self) -> list[int]:
-        """Return the ordinals of the chunks read so far that do not end their message."""
-        return [*self._sender.chunk_tracker.before_last()]
-
-    # --- status
-
-    @property
-    def delivered_everything(self) -> bool:
-        """Whether no stored message awaits delivery or redelivery."""
-        return not self._outstanding.has_undelivered and self._reader.at_end
-
-    @property
-    def has_sent_all_read(self) -> bool:
-        """Whether no new message that was read from the log is queued or being filtered."""
-        return not (self._outstanding.unsent or self._reader.is_filtering)
-
-    @property
-    def problem(self) -> str | None:
-        """The error that currently makes reads of the log fail, or None."""
-        return self._reader.problem or self._cache.problem or self._partly_sent.problem
-
-    @property
-    def is_reading(self) -> bool:
-        """Whether the next delivery may be waiting for a read of the log."""
-        reader = self._reader.source
-        return reader.is_reading or self._cache.is_reading or self._partly_sent.is_reading
-
-    @property
-    def switching(self) -> bool:
-        """Whether a failover is waiting for the active consumer's outstanding acknowledgements."""
-        return self._picker.switching
-
-    @property
-    def throttled_by(self) -> Limit | None:
-        """The rate limit that currently delays delivery, or None."""
-        limit = self._throttle.held_by
-        return limit if limit and self.consumers and not self.delivered_everything else None
-
-    def bounds_met(self) -> list[Block]:
-        """Return the limits of dispatch that are reached."""
-        return self._sender.capacity.bounds_met()
-
-    def counts(self) -> DispatchCounts:
-        """Return the current figures, in constant time."""
-        return counts_of(self._sender)
-
-    @property
-    def failed_messages(self) -> int:
-        return self._outcomes.failed_messages
-
-    @property
-    def filtered_messages(self) -> int:
-        return self._reader.skipped.messages
-
-    def waiting_keys(self) -> WaitingKeys:
-        return waiting_keys(self._outstanding.order)
-
-    def capacity_reasons(self) -> list[Blocked]:
-        """Return the reasons why the active consumers cannot take messages."""
-        return capacity_reasons(self._sender.capacity, [*filter(self.is_active, self.consumers)])
-
-    def skipped_tags(self) -> tuple[SkippedTag, ...]:
-        """Return the tags of the messages that the filter has rejected."""
-        return self._reader.skipped.stats(self._reader.wanted_tags)

@@ -3,7 +3,7 @@
 Delivery itself is in `broker.topic.dispatch`.
 
 - `subscription`: the `Subscription` class. Most other modules here are its helpers.
-- `view`: what the helpers need from `Subscription`.
+- `host`: what the helpers need from `Subscription`.
 - `acknowledging`: applies acknowledgements.
 - `progress_writer`: makes acknowledgements and failures durable.
 - `write_timer`: begins the writes that nobody awaits, for all subscriptions together.

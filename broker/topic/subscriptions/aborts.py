@@ -13,7 +13,7 @@ from broker.api.requests import Aborted
 from broker.topic.dispatch.failure import UNUSED
 from broker.topic.state.transaction_records import PendingEntry
 from broker.topic.state.transaction_state import Ranges
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from magnetar.errors import ConnectionFailed
 
 KEYS_PER_NOTIFICATION: Final = 1_000
@@ -22,11 +22,12 @@ KEYS_PER_NOTIFICATION: Final = 1_000
 class Aborts:
     """Stores one subscription's aborts, and tells its consumers about them."""
 
-    __slots__ = ("_dispatcher", "_progress", "_subscription")
+    __slots__ = ("_dispatcher", "_progress", "_subscription", "_view")
 
-    def __init__(self, subscription: SubscriptionView) -> None:
+    def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
+        self._view = subscription.view
         self._progress = subscription.progress
 
     # --- aborting
@@ -39,7 +40,7 @@ class Aborts:
         dispatcher = self._dispatcher
         if dispatcher.consumers and not dispatcher.mode.cumulative:
             return  # without consumers, the mode is not known yet
-        sent_end = dispatcher.sent_end
+        sent_end = self._view.sent_end
         records = self._progress.abort(entries, floor, sent_end=sent_end, is_pending=is_pending)
         self._subscription.store(records)
 
@@ -58,12 +59,12 @@ class Aborts:
     def _redeliver_prefetched(self) -> None:
         dispatcher = self._dispatcher
         for consumer in list(dispatcher.consumers):
-            if dispatcher.has_untracked:  # only a restart of dispatch finds all of them
+            if self._view.has_untracked:  # only a restart of dispatch finds all of them
                 dispatcher.take_back_unused(consumer, {})
                 consumer.end(ConnectionFailed("a transaction was aborted"))
-            elif consumer.follows_aborts and not (consumer.has_in_flight and dispatcher.switching):
-                for key in dispatcher.entries_in_flight(consumer):
-                    span = dispatcher.span_of(key)
+            elif consumer.follows_aborts and not (consumer.has_in_flight and self._view.switching):
+                for key in self._view.entries_in_flight(consumer):
+                    span = self._view.span_of(key)
                     pending = self._progress.counts.pending_in(span[0]) if span else 0
                     dispatcher.take_back(consumer, key, ~pending, UNUSED)
                 consumer.end_notified = False
@@ -72,7 +73,7 @@ class Aborts:
 
     def _announce_keys(self, entries: Sequence[PendingEntry]) -> None:
         dispatcher = self._dispatcher
-        keys = (key for x in entries for key in dispatcher.waiting_keys_of(x[:2], x.mask))
+        keys = (key for x in entries for key in self._view.waiting_keys_of(x[:2], x.mask))
         remaining = iter(dict.fromkeys(keys))
         while some := tuple(islice(remaining, KEYS_PER_NOTIFICATION)):
             for consumer in dispatcher.consumers:
@@ -117,11 +118,11 @@ class Aborts:
     def _begins_pulsar_batch(self, ordinal: int) -> bool:
         """For a part of a batch, Pulsar's clients acknowledge the entry before it."""
         has_pulsar = any(one.whole_entries for one in self._dispatcher.consumers)
-        return has_pulsar and self._dispatcher.has_batch_in_flight_at(ordinal)
+        return has_pulsar and self._view.has_batch_in_flight_at(ordinal)
 
     def was_sent_before(self, last: PendingEntry, inputs: Ranges) -> bool:
         """Return whether an entry's last message was last sent before these inputs' aborts."""
-        sent_in = self._dispatcher.abort_epoch_of(last[:2], 1 << last.mask.bit_length() - 1)
-        if sent_in is None or self._dispatcher.has_untracked:
+        sent_in = self._view.abort_epoch_of(last[:2], 1 << last.mask.bit_length() - 1)
+        if sent_in is None or self._view.has_untracked:
             return False
         return sent_in < self._progress.aborted.first_epoch_of(inputs)

@@ -15,12 +15,12 @@ import asyncio
 
 from broker.api.requests import OpenConsumer
 from broker.topic.dispatch.consumer_session import ConsumerSession
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from magnetar.errors import ConnectionFailed
 
 
 class Absences:
-    def __init__(self, subscription: SubscriptionView) -> None:
+    def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._timers: dict[ConsumerSession, asyncio.TimerHandle] = {}
 
@@ -33,7 +33,7 @@ class Absences:
         subscription.dispatcher.suspend(consumer)
         grace_ms = subscription.policies.consumer_return_ms
         expected = consumer.has_in_flight or consumer.lost_access
-        if expected and grace_ms and not subscription.dispatcher.has_untracked:
+        if expected and grace_ms and not subscription.view.has_untracked:
             self._timers[consumer] = asyncio.get_running_loop().call_later(
                 grace_ms / 1000, self._expire, consumer
             )

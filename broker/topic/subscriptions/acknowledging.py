@@ -18,8 +18,8 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.state.encrypted_batches import MAX_MESSAGES
 from broker.topic.subscriptions.aborts import Aborts
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.progress_writer import ProgressWriter
-from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from serverlib.pending_futures import PendingFutures
@@ -37,7 +37,7 @@ class Acknowledging:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         aborts: Aborts,
         writer: ProgressWriter,
@@ -48,6 +48,7 @@ class Acknowledging:
         self._subscription = subscription
         self._progress = subscription.progress
         self._dispatcher = subscription.dispatcher
+        self._view = subscription.view
         self._aborts = aborts
         self._writer = writer
         self._log = log
@@ -89,7 +90,7 @@ class Acknowledging:
         if cumulative is not None:
             requested.append((self._acknowledge_through, cumulative))
         for acknowledge, position in requested:
-            span = self._dispatcher.span_of((position.ledger_id, position.entry_id))
+            span = self._view.span_of((position.ledger_id, position.entry_id))
             must_wait = self._returns and position is cumulative
             if span is None or position.append_time_ms or must_wait:
                 unknown.append((acknowledge, position))
@@ -227,7 +228,7 @@ class Acknowledging:
     def _acknowledge_through(self, first: int, count: int, position: MessagePosition) -> None:
         floor = first + position.cumulative_mask_of(count).bit_length()
         start = self._progress.cursor.floor
-        kept = [one for one in self._dispatcher.chunks_needed_before(floor) if one >= start]
+        kept = [one for one in self._view.chunks_needed_before(floor) if one >= start]
         left_out = self._aborts.unsettled_before(floor, position.abort_epoch)
         if not (kept or left_out):
             self._progress.acknowledge_below(floor)

@@ -7,14 +7,14 @@ from contextlib import suppress
 
 from broker.selector import AnyFilter, FilterSyntaxError, MessageFilter
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
-from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.entry import EntryView
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.network import Buffer
 
 
-def skip_addressed(subscription: SubscriptionView, log: TopicLog) -> None:
+def skip_addressed(subscription: HelperHost, log: TopicLog) -> None:
     """Acknowledge the stored messages that are for others. Call it whenever a cursor is set."""
     others = log.recipients.for_others(subscription.name, subscription.cursor.floor)
     if ranges := [(first, end, -1) for first, end in others]:

@@ -136,7 +136,7 @@ def check_hash_ranges(subscription: Subscription, request: OpenConsumer) -> None
     if wanted is None:
         return
     for first, last in wanted.ranges:
-        if (owner := subscription.dispatcher.owner_of_hashes(first, last)) is not None:
+        if (owner := subscription.view.owner_of_hashes(first, last)) is not None:
             raise InvalidHashRanges(
                 f"the hash range [{first}, {last}] overlaps those of consumer {owner.name!r},"
                 f" {ranges_text(owner.hash_ranges)}; choose another range or close that consumer"

@@ -17,8 +17,8 @@ from dataclasses import replace
 from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
 from broker.selector import FilterSyntaxError, includes, parse_filter
 from broker.topic.state.subscription_name import group_of
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_options import dead_letter_name, failures_block_keys
-from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
@@ -71,7 +71,7 @@ def check_read_compacted(request: OpenConsumer, settings: SubscriptionSettings) 
 
 def agreed_settings(
     current: SubscriptionSettings,
-    subscription: SubscriptionView,
+    subscription: HelperHost,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     joining: Joining,
@@ -129,7 +129,7 @@ def agreed_settings(
 
 
 def _refuse_narrower_filter(
-    subscription: SubscriptionView, current: SubscriptionSettings, wanted: SubscriptionSettings
+    subscription: HelperHost, current: SubscriptionSettings, wanted: SubscriptionSettings
 ) -> None:
     if (current.tags, current.expression) == (wanted.tags, wanted.expression):
         return
@@ -202,7 +202,7 @@ def _with_omitted(
 
 
 def _conflict(
-    subscription: SubscriptionView,
+    subscription: HelperHost,
     kind: SubscriptionKind,
     wanted: SubscriptionSettings,
     current: SubscriptionSettings,

@@ -15,7 +15,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
 from broker.topic.subscriptions.acknowledging import Acknowledging
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from ledger.offload.waiting import limited_wait, short_wait
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import indexes_of
@@ -32,7 +32,7 @@ READ_BYTES = 1 << 20
 class BacklogExpiry:
     def __init__(
         self,
-        host: SubscriptionView,
+        host: HelperHost,
         *,
         log: TopicLog,
         expiry: Expiry,
@@ -43,7 +43,7 @@ class BacklogExpiry:
         self._log = log
         self._expiry = expiry
         self._acknowledging = acknowledging
-        self._dispatcher = host.dispatcher
+        self._view = host.view
         self._clock = clock
         self._seen_floor = -1
         self._quiet_until_ms: int | None = 0
@@ -63,7 +63,7 @@ class BacklogExpiry:
             self._unfinished = False
             return
         # Messages in flight cannot expire, so there is nothing to read if all are in flight.
-        waiting = host.backlog_messages - self._dispatcher.messages_in_flight
+        waiting = host.backlog_messages - self._view.messages_in_flight
         if not host.durable or waiting <= 0 or self._expiry.full or host.awaits_compacted:
             return
         floor = host.cursor.floor
@@ -96,7 +96,7 @@ class BacklogExpiry:
         """
         if not self._host.backlog_messages:
             return None
-        if self._dispatcher.messages_in_flight or self._expiry.full:
+        if self._view.messages_in_flight or self._expiry.full:
             return 0  # a consumer may still reconnect, or the dead-letter topic is slow
         if self._host.cursor.floor != self._seen_floor:
             self._seen_floor, self._quiet_until_ms = self._host.cursor.floor, 0
@@ -186,7 +186,7 @@ class BacklogExpiry:
         self._expiry.expired_messages += before - self._host.backlog_messages
 
     def _kept_masks(self, *, by_ttl: bool) -> dict[int, int]:
-        kept, others = self._dispatcher.masks_in_flight(), self._expiry.dead_lettering_masks()
+        kept, others = self._view.masks_in_flight(), self._expiry.dead_lettering_masks()
         if by_ttl:
             pending = self._host.progress.counts.pending.items()
             others = chain(others, self._expiry.exhausted_masks(), pending)
@@ -207,7 +207,7 @@ class BacklogExpiry:
             entries = await self._log.read_stable(after, count, READ_BYTES)
             if not entries or self._host.awaits_compacted:
                 self._quiet_until_ms = 0  # new messages may follow those in flight
-                if not (entries or self._dispatcher.messages_in_flight):
+                if not (entries or self._view.messages_in_flight):
                     self._lasting_messages = self._host.backlog_messages
                 break
             if ttl_ms := self._host.policies.message_ttl_ms:
@@ -215,7 +215,7 @@ class BacklogExpiry:
                 expired = (x.end_ordinal for x in entries if self._expiry.start_ms(x) <= until_ms)
                 self._host.dropping(max(expired, default=0))
             for entry in entries:
-                if not self._expire_entry(entry, self._dispatcher.mask_in_flight(entry.key)):
+                if not self._expire_entry(entry, self._view.mask_in_flight(entry.key)):
                     self._seen_floor = self._host.cursor.floor
                     return
             after = entries[-1].position

@@ -10,7 +10,7 @@ import logging
 
 from broker.api.requests import ConsumerEvent
 from broker.topic.dispatch.subscription_stats import Block
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from magnetar.runtime.clock import Clock
 
 BOUNDS = (
@@ -30,12 +30,12 @@ WARNING_INTERVAL_S = 60.0
 _log = logging.getLogger(__name__)
 
 
-def bounds_met(subscription: SubscriptionView) -> list[Block]:
+def bounds_met(subscription: HelperHost) -> list[Block]:
     """Return the limits that the subscription has reached.
 
     The cost does not grow with the number of consumers or messages.
     """
-    met = subscription.dispatcher.bounds_met()
+    met = subscription.view.bounds_met()
     waits_for = subscription.blocking_limit()
     if waits_for is not None:
         met.append(waits_for)
@@ -44,7 +44,7 @@ def bounds_met(subscription: SubscriptionView) -> list[Block]:
     return met
 
 
-def text_of(subscription: SubscriptionView, block: Block) -> str:
+def text_of(subscription: HelperHost, block: Block) -> str:
     """Return the text that explains to operators why delivery is blocked."""
     problem = subscription.state_problem if block is Block.STATE_NOT_DURABLE else None
     return block.value if problem is None else f"{block.value}: {problem}"
@@ -56,7 +56,7 @@ class BoundMonitor:
     It also asks the consumers to send their buffered acknowledgements.
     """
 
-    def __init__(self, subscription: SubscriptionView, clock: Clock) -> None:
+    def __init__(self, subscription: HelperHost, clock: Clock) -> None:
         self._subscription = subscription
         self._clock = clock
         self._met: list[Block] = []

@@ -15,7 +15,7 @@ from broker.settings import BrokerLimits
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.cursor import full_mask
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -25,7 +25,7 @@ READ_ENTRIES = 100
 class DeadLetterRecovery:
     def __init__(
         self,
-        host: SubscriptionView,
+        host: HelperHost,
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,

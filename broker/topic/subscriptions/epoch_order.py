@@ -12,8 +12,8 @@ from broker.api.requests import EpochReached
 from broker.topic.log.epoch_gate import EpochGate, EpochWait, UntilReached
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import EpochPassed, StateRecord
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.progress_writer import ProgressWriter
-from broker.topic.subscriptions.view import SubscriptionView
 
 
 class EpochOrder:
@@ -31,7 +31,7 @@ class EpochOrder:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         gate: EpochGate,
         writer: ProgressWriter,
@@ -50,7 +50,7 @@ class EpochOrder:
         A chunked message counts where it ends, so one whose producer has died delays nothing.
         """
         subscription, cursor = self._subscription, self._subscription.cursor
-        early = subscription.dispatcher.early_chunks()
+        early = subscription.view.early_chunks()
         if self._writer.is_durable and cursor.floor in early:
             finished = Cursor(cursor.floor, cursor.gaps)
             finished.add_chunks(cursor.chunks())
@@ -118,7 +118,7 @@ class EpochOrder:
 
     def _announce(self, epoch: int) -> None:
         dispatcher = self._subscription.dispatcher
-        if dispatcher.has_sent_all_read and epoch != self._announced:
+        if self._subscription.view.has_sent_all_read and epoch != self._announced:
             self._announced = epoch
             for consumer in dispatcher.consumers:
                 consumer.notify(EpochReached(epoch))

@@ -11,11 +11,11 @@ import asyncio
 from collections import deque
 
 from broker.topic.state.state_records import ConsumersCounted, StateRecord
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 
 
 class ExpectedConsumers:
-    def __init__(self, subscription: SubscriptionView) -> None:
+    def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._timers: deque[asyncio.TimerHandle] = deque()
         self._stored = ConsumersCounted(subscription.name, subscription.kind, 0)

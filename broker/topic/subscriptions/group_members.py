@@ -25,8 +25,8 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.state_records import FilterSet
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_filter import SubscriptionFilter
-from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import ConnectionFailed, ConsumerBusy
 from magnetar.runtime.clock import Clock
 from metadata.subscriptions import SubscriptionSettings
@@ -42,7 +42,7 @@ class GroupMembers:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         stored_filter: SubscriptionFilter,
         expected: ExpectedConsumers,

@@ -16,8 +16,8 @@ from broker.topic.state.transaction_state import Ranges
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.redelivering import Redelivering
-from broker.topic.subscriptions.view import SubscriptionView
 
 
 class PendingAcknowledgements:
@@ -34,7 +34,7 @@ class PendingAcknowledgements:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         acknowledging: Acknowledging,
         redelivering: Redelivering,
@@ -51,11 +51,11 @@ class PendingAcknowledgements:
 
     def span_of(self, key: EntryKey) -> tuple[int, int] | None:
         """Return an entry's first ordinal and size, if it has messages in flight or waiting."""
-        return self._subscription.dispatcher.span_of(key)
+        return self._subscription.view.span_of(key)
 
     def tracked_before(self, end: int) -> Iterator[PendingEntry]:
         """Yield the messages in flight or waiting, of the entries that begin before `end`."""
-        return self._subscription.dispatcher.tracked_before(end)
+        return self._subscription.view.tracked_before(end)
 
     def overtaken_by(self, last: PendingEntry, abort_epoch: int) -> Ranges | None:
         """Return the aborted messages that a cumulative acknowledgement must leave out (X8).
@@ -79,7 +79,12 @@ class PendingAcknowledgements:
         progress = subscription.progress
         dispatcher = subscription.dispatcher
         is_forwarding = subscription.is_forwarding or self._expiry.dead_lettering_messages
-        if progress.counts.pending or is_forwarding or self._absences or dispatcher.has_untracked:
+        if (
+            progress.counts.pending
+            or is_forwarding
+            or self._absences
+            or subscription.view.has_untracked
+        ):
             return False
         consumers = subscription.consumers
         if not any(x.has_in_flight and x.reports_begun and not x.follows_aborts for x in consumers):

@@ -16,8 +16,8 @@ from broker.topic.dispatch.mode import Mode
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.subscriptions.absences import Absences
 from broker.topic.subscriptions.addressed import skip_addressed
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.start import kept_from
-from broker.topic.subscriptions.view import SubscriptionView
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from ledger.position import Position
 
@@ -27,7 +27,7 @@ class Positioning:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         absences: Absences,
         consumed_log: ConsumedLog,

@@ -11,7 +11,7 @@ from functools import partial
 from broker.settings import BrokerLimits
 from broker.topic.on_done import OnDone, done
 from broker.topic.state.progress import Write
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.write_timer import WriteTimer
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -19,7 +19,7 @@ from magnetar.runtime.clock import Clock
 
 class ProgressWriter:
     def __init__(
-        self, subscription: SubscriptionView, timer: WriteTimer, limits: BrokerLimits, clock: Clock
+        self, subscription: HelperHost, timer: WriteTimer, limits: BrokerLimits, clock: Clock
     ) -> None:
         self._subscription = subscription
         self._progress = subscription.progress

@@ -27,6 +27,7 @@ class QueueOperations:
         self._clock = clock
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
+        self._view = subscription.view
         self._head = 0
         self._head_restarts = 0
 
@@ -35,13 +36,13 @@ class QueueOperations:
     @property
     def ready_messages(self) -> int:
         """The size of the backlog, without the messages in flight or being dead-lettered."""
-        taken = self._dispatcher.messages_in_flight + self._dispatcher.exhausted_messages
+        taken = self._view.messages_in_flight + self._view.exhausted_messages
         taken += self._subscription.expiry.dead_lettering_messages
         return max(self._subscription.backlog_messages - taken, 0)
 
     def in_flight_masks(self) -> dict[int, int]:
         """Return bitmaps of the messages in flight, by the first ordinal of their entry."""
-        return self._dispatcher.masks_in_flight()
+        return self._view.masks_in_flight()
 
     def first_ready(self) -> int:
         """Return an ordinal before which no message is ready."""
@@ -49,7 +50,7 @@ class QueueOperations:
         if self._head_restarts != dispatcher.restarts:
             self._head = 0
             self._head_restarts = dispatcher.restarts
-        returned = dispatcher.returned_ordinals()
+        returned = self._view.returned_ordinals()
         return max(min([self._head, *returned]), self._subscription.cursor.floor)
 
     def note_first_ready(self, ordinal: int) -> None:
@@ -61,7 +62,7 @@ class QueueOperations:
     @property
     def capacity(self) -> int:
         """The number of messages that all consumers together may get now."""
-        return sum(map(self._dispatcher.capacity_of, self._dispatcher.consumers))
+        return sum(map(self._view.capacity_of, self._dispatcher.consumers))
 
     def serve_last(self, session: ConsumerSession) -> None:
         """Move a consumer to the end of the round-robin order."""
@@ -102,10 +103,10 @@ class QueueOperations:
     def _expects_delivery(self, session: ConsumerSession) -> bool:
         if self._dispatcher.is_closed or not session.has_permits:
             return False
-        return self.ready_messages > 0 and not self._dispatcher.delivered_everything
+        return self.ready_messages > 0 and not self._view.delivered_everything
 
     def _waits_for_log(self) -> bool:
-        return bool(self._dispatcher.problem) or self._dispatcher.is_reading
+        return bool(self._view.read_problem) or self._view.is_reading
 
     async def _wait_for_activity(self, timeout_s: float) -> None:
         activity = self._dispatcher.activity
@@ -135,7 +136,7 @@ class QueueOperations:
             return
         if session is not None:
             session.give_back([position])
-        of_others = self._dispatcher.mask_in_flight(entry.key)
+        of_others = self._view.mask_in_flight(entry.key)
         acknowledged = subscription.cursor.mask(entry.first_ordinal, entry.count)
         subscription.expiry.discard(entry, position.batch_mask & ~of_others & ~acknowledged, reason)
 
@@ -147,11 +148,11 @@ class QueueOperations:
         subscription = self._subscription
         key = (position.ledger_id, position.entry_id)
         mask = position.batch_mask
-        if self._dispatcher.has_untracked or not mask & ~self._dispatcher.tracked_mask(key):
+        if self._view.has_untracked or not mask & ~self._view.tracked_mask(key):
             return
         entry = await subscription.acknowledging.entry_of(position)
         if entry is not None and position.epoch == subscription.epoch:
             mask &= ~subscription.cursor.mask(entry.first_ordinal, entry.count)
-            mask &= ~self._dispatcher.tracked_mask(key)
+            mask &= ~self._view.tracked_mask(key)
             if mask:
                 subscription.raise_count(entry.first_ordinal, mask, count)

@@ -14,8 +14,8 @@ from broker.topic.state.redelivery import History
 from broker.topic.state.transaction_records import PendingEntry
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.acknowledging import Acknowledging
+from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.progress_writer import ProgressWriter
-from broker.topic.subscriptions.view import SubscriptionView
 from magnetar.errors import EntryUnknown, InvalidArgument, MagnetarError, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop
 
@@ -28,7 +28,7 @@ class Redelivering:
 
     def __init__(
         self,
-        subscription: SubscriptionView,
+        subscription: HelperHost,
         *,
         acknowledging: Acknowledging,
         aborts: Aborts,
@@ -38,6 +38,7 @@ class Redelivering:
     ) -> None:
         self._progress = subscription.progress
         self._dispatcher = subscription.dispatcher
+        self._view = subscription.view
         self._acknowledging = acknowledging
         self._aborts = aborts
         self._writer = writer
@@ -72,11 +73,11 @@ class Redelivering:
         lost = []
         for position in positions:
             key = (position.ledger_id, position.entry_id)
-            span = self._dispatcher.span_of(key)
-            if span is not None and self._dispatcher.mask_in_flight(key):
+            span = self._view.span_of(key)
+            if span is not None and self._view.mask_in_flight(key):
                 with suppress(InvalidArgument):  # negative acknowledgements get no response
                     self._dispatcher.take_back(session, key, position.mask_of(span[1]), failure)
-            elif self._dispatcher.has_untracked:
+            elif self._view.has_untracked:
                 lost.append(position)
         if lost:
             self._acknowledging.spawn(self._take_back_untracked(lost, failure))
@@ -100,7 +101,7 @@ class Redelivering:
             except InvalidArgument:
                 continue
             mask &= ~self._progress.cursor.mask(entry.first_ordinal, entry.count)
-            mask &= ~self._dispatcher.tracked_mask((entry.ledger_id, entry.entry_id))
+            mask &= ~self._view.tracked_mask((entry.ledger_id, entry.entry_id))
             for part, before in (
                 self._progress.counts.split(entry.first_ordinal, mask) if mask else ()
             ):
@@ -131,7 +132,7 @@ class Redelivering:
         for one in entries:
             key = one.ledger_id, one.entry_id
             self._dispatcher.release_pending(key, one.mask)
-            if self._dispatcher.has_untracked and self._dispatcher.span_of(key) is None:
+            if self._view.has_untracked and self._view.span_of(key) is None:
                 for part, before in self._progress.counts.split(one.first_ordinal, one.mask):
                     failed = History(before.count + 1, reason=ABORTED.reason)
                     self._progress.fail(one.first_ordinal, part, failed)
@@ -145,7 +146,7 @@ class Redelivering:
         entries, unknown = [], []
         for position in positions:
             key = position.ledger_id, position.entry_id
-            if (span := self._dispatcher.span_of(key)) is None:
+            if (span := self._view.span_of(key)) is None:
                 unknown.append(position)
                 continue
             with suppress(InvalidArgument):  # negative acknowledgements get no response
@@ -170,7 +171,7 @@ class Redelivering:
                 with suppress(InvalidArgument):
                     if mask := position.mask_of(entry.count) & ~self._progress.cursor.mask(*span):
                         entries.append(PendingEntry(entry.ledger_id, entry.entry_id, *span, mask))
-        if self._dispatcher.has_untracked:
+        if self._view.has_untracked:
             await self._take_back_untracked(positions, failure)
         if entries and epoch == self._progress.epoch:
             self._aborts.redelivering([*known, *entries])

@@ -13,7 +13,6 @@ from typing import NamedTuple, Protocol
 
 from broker.api.requests import (
     ConsumerEvent,
-    EntryKey,
     HeldUp,
     HoldFailedKeys,
     InitialPosition,
@@ -32,7 +31,7 @@ from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.failure import Failure
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.mode import Mode
-from broker.topic.dispatch.subscription_stats import Block, DispatchCounts
+from broker.topic.dispatch.subscription_stats import Block
 from broker.topic.lag_meter import LagMeter, LagTotals
 from broker.topic.log.epoch_gate import EpochGate, EpochWait
 from broker.topic.log.log_reader import LogReader
@@ -40,7 +39,6 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
-from broker.topic.rates.rate import Limit
 from broker.topic.rates.rate_queue import RateQueue
 from broker.topic.state.progress import Progress, ProgressRecord
 from broker.topic.state.state_records import (
@@ -81,7 +79,6 @@ from broker.topic.subscriptions.subscription_options import (
 from broker.topic.subscriptions.write_timer import WriteTimer
 from broker.topic.traffic import WINDOW_S
 from ledger.position import Position
-from magnetar.admin.topic_values import SkippedTag
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import default_dead_letter_topic
 from magnetar.errors import (
@@ -252,6 +249,8 @@ class Subscription:
             clock=clock,
         )
         """Only the modules of this package and the consumers' sessions use it."""
+        self.view = self.dispatcher.view
+        """Answers every question about dispatch, such as which messages are in flight."""
         self.consumers = self.dispatcher.consumers
         self.traffic = self.dispatcher.traffic
         self._writer = writer = ProgressWriter(self, self._host.write_timer, limits, clock)
@@ -384,9 +383,9 @@ class Subscription:
 
     @property
     def lag_totals(self) -> LagTotals:
-        dispatcher = self.dispatcher
-        acknowledged = self.acknowledging.acknowledged_messages + dispatcher.filtered_messages
-        return LagTotals(self._log.end_ordinal, acknowledged, dispatcher.failed_messages)
+        view = self.view
+        acknowledged = self.acknowledging.acknowledged_messages + view.filtered_messages
+        return LagTotals(self._log.end_ordinal, acknowledged, view.failed_messages)
 
     @property
     def cleared_messages(self) -> int:
@@ -439,9 +438,7 @@ class Subscription:
     def is_forwarding(self) -> bool:
         """Whether messages are still being dead-lettered or redriven to another topic."""
         return bool(
-            self.forward_plans
-            or self.dead_letter_recovery.running
-            or self.dispatcher.exhausted_messages
+            self.forward_plans or self.dead_letter_recovery.running or self.view.exhausted_messages
         )
 
     @property
@@ -540,42 +537,11 @@ class Subscription:
             self.dispatcher.announce_end()
         return is_at_bound or has_mark or is_terminated
 
-    # --- what is outstanding
-
-    @property
-    def messages_in_flight(self) -> int:
-        return self.dispatcher.messages_in_flight
-
-    @property
-    def read_problem(self) -> str | None:
-        """The error that currently makes reads of the log fail, or None."""
-        return self.dispatcher.problem
-
-    @property
-    def throttled_by(self) -> Limit | None:
-        """The rate limit that currently delays delivery, or None."""
-        return self.dispatcher.throttled_by
-
-    def dispatch_counts(self) -> DispatchCounts:
-        return self.dispatcher.counts()
-
-    def skipped_tags(self) -> tuple[SkippedTag, ...]:
-        """Return the tags of the messages that the filter has rejected."""
-        return self.dispatcher.skipped_tags()
-
-    def consumer_with(self, key: EntryKey, index: int) -> str | None:
-        """Return the name of the consumer to which a message is in flight, or None."""
-        return next((one.name for one in self.dispatcher.consumers_of(key, 1 << index)), None)
-
-    def exhausted_mask(self, key: EntryKey) -> int:
-        """Return the messages of an entry that have no deliveries left."""
-        return self.dispatcher.exhausted_mask(key)
-
     # --- consumers
 
     def admit(self, session: ConsumerSession, request: OpenConsumer) -> None:
         """Add a consumer that has passed the checks of `admission`."""
-        idle_ms = self._clock.wall_ms() - self.dispatcher.counts().last_delivered_ms
+        idle_ms = self._clock.wall_ms() - self.view.counts().last_delivered_ms
         if not self.consumers and idle_ms > WINDOW_S * 1000:
             self.lag_meter.restart(self.lag_totals)
         if not self.consumers and self.dead_letter_rule is not None:
@@ -655,7 +621,7 @@ class Subscription:
 
     def lost(self, session: ConsumerSession) -> None:
         """Redeliver the messages of a consumer that did not reconnect in time."""
-        if self.dispatcher.has_untracked:
+        if self.view.has_untracked:
             self.positioning.require_restart()
         self.dispatcher.remove_absent(session)
         self._writer.write_soon()
@@ -667,7 +633,7 @@ class Subscription:
         if self._closed:
             self.dispatcher.leave(session)
             return
-        if self.dispatcher.has_untracked:
+        if self.view.has_untracked:
             self.positioning.require_restart()
         # The messages may never have arrived, so one broken connection must not dead-letter them.
         self.dispatcher.leave(session, lost=lost and self.max_deliveries > 0)
@@ -751,7 +717,7 @@ class Subscription:
         )
 
     def start_again(self, session: ConsumerSession) -> None:
-        if self.dispatcher.mode.cumulative and self.dispatcher.is_active(session):
+        if self.dispatcher.mode.cumulative and self.view.is_active(session):
             self._aborts.start_again()
 
     async def flushed(self) -> None:

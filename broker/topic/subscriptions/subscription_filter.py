@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from broker.selector import MessageFilter, parse_filter
 from broker.topic.state.state_records import FilterSet, StateRecord
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 
 
 class SubscriptionFilter:
@@ -18,7 +18,7 @@ class SubscriptionFilter:
     Dispatch uses the compiled filter from the consumer's request.
     """
 
-    def __init__(self, subscription: SubscriptionView) -> None:
+    def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self.tags = ""
         self.expression = ""

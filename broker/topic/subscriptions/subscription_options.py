@@ -5,7 +5,7 @@ from __future__ import annotations
 from broker.api.requests import HoldFailedKeys, SubscriptionKind
 from broker.topic.state.state_records import OptionsSet, PropertiesSet, StateRecord
 from broker.topic.state.subscription_name import group_of
-from broker.topic.subscriptions.view import SubscriptionView
+from broker.topic.subscriptions.host import HelperHost
 from magnetar.errors import InvalidArgument, InvalidTopicName
 from magnetar.topic import TopicName
 from tenants.group_policies import DeadLetterRule, dead_letter_rule_of
@@ -45,7 +45,7 @@ def failures_block_keys(hold: HoldFailedKeys, kind: SubscriptionKind) -> bool:
 class SubscriptionOptions:
     """A subscription's stored options. An empty `dead_letter_topic` selects the default topic."""
 
-    def __init__(self, subscription: SubscriptionView) -> None:
+    def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self.hold = HoldFailedKeys.DEFAULT
         self.max_deliveries = 0

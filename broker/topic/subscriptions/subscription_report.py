@@ -27,9 +27,9 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
     The cost is linear in the number of consumers and waiting keys.
     """
-    dispatcher, options = subscription.dispatcher, subscription.options
-    counts = dispatcher.counts()
-    keys = dispatcher.waiting_keys()
+    view, options = subscription.view, subscription.options
+    counts = view.counts()
+    keys = view.waiting_keys()
     return SubscriptionStats(
         name=subscription.name,
         kind=subscription.kind,
@@ -54,7 +54,7 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
                 permits=one.permits,
                 unacknowledged_messages=one.unacknowledged,
                 delivered_messages=one.delivered_messages,
-                active=dispatcher.is_active(one),
+                active=view.is_active(one),
                 protocol=one.protocol,
                 client=one.client,
             )
@@ -67,31 +67,31 @@ def snapshot_of(subscription: Subscription) -> SubscriptionStats:
 
 
 def _blocked(subscription: Subscription) -> Iterator[Blocked]:
-    dispatcher = subscription.dispatcher
+    view = subscription.view
     if subscription.backlog_messages and not subscription.consumers:
         yield Blocked(Block.NO_CONSUMERS, "no consumer is connected")
     reason = subscription.dispatch_blocked()
     if reason is not None:
         yield Blocked(reason, text_of(subscription, reason))
-    elif dispatcher.is_paused and subscription.consumers:
+    elif subscription.dispatcher.is_paused and subscription.consumers:
         yield Blocked(Block.STATE_NOT_DURABLE, "a seek is being made durable")
-    if dispatcher.problem is not None:
-        yield Blocked(Block.UNREADABLE, dispatcher.problem)
-    if dispatcher.has_untracked:
+    if view.read_problem is not None:
+        yield Blocked(Block.UNREADABLE, view.read_problem)
+    if view.has_untracked:
         yield Blocked(Block.TRACKING_BOUND, Block.TRACKING_BOUND.value)
     if subscription.counts.reasons_full:
         yield Blocked(Block.REASONS_BOUND, Block.REASONS_BOUND.value)
-    if dispatcher.switching:
+    if view.switching:
         yield Blocked(Block.SWITCHING, Block.SWITCHING.value)
     if subscription.consumers and (earlier := subscription.epoch_order.waiting_for):
         yield Blocked(Block.RESIZED, f"{Block.RESIZED.value}: {earlier}")
     if (first := subscription.transactions.first_open) is not None:
         yield Blocked(Block.OPEN_TRANSACTION, _transaction_text(first))
-    if not dispatcher.delivered_everything and subscription.consumers:
-        yield from dispatcher.capacity_reasons()
-    if limit := dispatcher.throttled_by:
+    if not view.delivered_everything and subscription.consumers:
+        yield from view.capacity_reasons()
+    if limit := view.throttled_by:
         names = abbreviate_names(
-            [one.name for one in subscription.consumers if dispatcher.is_active(one)]
+            [one.name for one in subscription.consumers if view.is_active(one)]
         )
         yield Blocked(Block.DISPATCH_RATE, f"delivery is limited to {limit}; slowed down: {names}")
 

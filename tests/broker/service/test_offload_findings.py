@@ -39,7 +39,7 @@ async def test_an_outage_is_blamed_neither_on_consumers_nor_on_bookies(tmp_path)
         objects.down = True
         await admin.topics.offload(ORDERS)
         consumer = await world.boss.subscribe(ORDERS, "s")
-        await eventually(lambda: world.loaded().state.subscriptions["s"].read_problem)
+        await eventually(lambda: world.loaded().state.subscriptions["s"].view.read_problem)
         await eventually(lambda: world.loaded().offloader.failure)
 
         own = {"offload_unreadable", "offload_failing"}

@@ -201,7 +201,7 @@ async def test_subscriptions_and_fetches_share_the_dispatch_rate(two):
     consumer = await two.client.subscribe(names[1], "s")
 
     topic = two.near.node.broker.registry.get(names[1])
-    await eventually(lambda: all(one.throttled_by for one in topic.subscriptions()))
+    await eventually(lambda: all(one.view.throttled_by for one in topic.subscriptions()))
     assert topic.open_fetcher().throttle_s() > 0
     await limit(two, dispatch_rate_bytes=0)
     assert (await consumer.receive(30_000)).data == 100 * KB

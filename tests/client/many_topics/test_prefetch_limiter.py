@@ -38,7 +38,7 @@ async def out(made: Place) -> int:
     for number in range(PARTITIONS):
         name = f"persistent://public/default/jobs-partition-{number}"
         topic = await made.broker.node.topic(name)
-        found += topic.state.subscriptions["s"].messages_in_flight
+        found += topic.state.subscriptions["s"].view.messages_in_flight
     return found
 
 

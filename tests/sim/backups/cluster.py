@@ -80,7 +80,7 @@ async def _until_delivered(restored: RestoredWorld, consumer: SimConsumer) -> No
         await restored.process.clock.sleep(QUIET_S)
         topic = restored.process.broker.registry.get(TOPIC)
         is_busy = not restored.subscribed or topic.schedule.count or topic.is_forwarding
-        is_busy = is_busy or topic.subscription_named(SUBSCRIPTION).dispatcher.is_reading
+        is_busy = is_busy or topic.subscription_named(SUBSCRIPTION).view.is_reading
         if not is_busy and count == len(consumer.received):
             return
     raise SimulationError(f"B5 {TOPIC} or {DEAD} does not come to rest in the restored cluster")

@@ -119,7 +119,7 @@ class Site(ClusterWorld):
         return bool(
             shared
             and shared.consumers
-            and shared.dispatcher.delivered_everything
+            and shared.view.delivered_everything
             and not topic.state.subscriptions[WITNESS].backlog_messages
             and all(
                 one.connected and not one.backlog_messages and not one.pending_acknowledgements

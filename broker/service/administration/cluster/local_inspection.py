@@ -299,5 +299,5 @@ def _may_lose_messages(topic: Topic, now_ms: int) -> bool:
     return any(
         is_suspicious(tag, now_ms)
         for subscription in topic.state.subscriptions.values()
-        for tag in subscription.skipped_tags()
+        for tag in subscription.view.skipped_tags()
     )

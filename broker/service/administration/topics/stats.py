@@ -256,7 +256,7 @@ def _throttled(topic: Topic, now_s: float) -> Iterator[Blocked]:
         limits = " and ".join(map(str, throttle.limits))
         yield Blocked("publish_rate", f"publishing is limited to {limits}; slowed down: {names}")
     for reader in topic.subscriptions():
-        if not reader.name and (limit := reader.throttled_by):
+        if not reader.name and (limit := reader.view.throttled_by):
             yield Blocked(
                 "dispatch_rate",
                 f"delivery is limited to {limit}; slowed down: reader {reader.consumers[0].name}",
@@ -296,7 +296,7 @@ def stats_of(
 
 def _stats(subscription: Subscription, topic: Topic, now_s: float) -> SubscriptionStats:
     now, name = snapshot_of(subscription), subscription.name
-    counts, oldest_ms = subscription.dispatch_counts(), topic.backlogs.oldest_ms(subscription)
+    counts, oldest_ms = subscription.view.counts(), topic.backlogs.oldest_ms(subscription)
     dropped = topic.quota.evicted.get(name, 0) + subscription.exhausted_messages
     if topic.memory is not None:
         dropped += topic.memory.dropped_of.get(name, 0)
@@ -344,7 +344,7 @@ def _stats(subscription: Subscription, topic: Topic, now_s: float) -> Subscripti
         last_acknowledged_ms=subscription.acknowledging.last_acknowledged_ms,
         last_delivered_ms=counts.last_delivered_ms,
         filtered_messages=counts.filtered,
-        skipped_tags=subscription.skipped_tags(),
+        skipped_tags=subscription.view.skipped_tags(),
         aborted_messages=sum(
             end - first - subscription.cursor.mask(first, end - first).bit_count()
             for first, end in topic.log.transactions.aborted.between(

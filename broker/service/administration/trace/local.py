@@ -159,7 +159,7 @@ def _state_in(
     subscription: Subscription, entry: StoredEntry, view: EntryView, index: int
 ) -> SubscriptionTrace:
     bit = 1 << index
-    consumer = subscription.consumer_with(entry.key, index)
+    consumer = subscription.view.consumer_with(entry.key, index)
     wanted = subscription.filter.compiled()
     if consumer is None and wanted is not None and not wanted.wants(view, index):
         return _trace_in(subscription, "filtered")
@@ -171,7 +171,7 @@ def _state_in(
     )
     if consumer is not None:
         return replace(trace, state="held", consumer=consumer)
-    if subscription.exhausted_mask(entry.key) & bit:
+    if subscription.view.exhausted_mask(entry.key) & bit:
         return replace(trace, state="dead_lettering")
     if history.count:
         return replace(trace, state="failed", redeliver_at_ms=history.due_ms)

@@ -368,7 +368,7 @@ async def test_a_short_poll_gets_a_message_that_a_long_poll_was_offered(
     waiting = asyncio.create_task(raw.receive("t", tags="o", wait_ms=20_000))
     await eventually(lambda: loaded(nodes).pulls.calls)
     await send_tagged(raw, "t", "n1")
-    await eventually(lambda: loaded(nodes).subscription_named("g").messages_in_flight)
+    await eventually(lambda: loaded(nodes).subscription_named("g").view.messages_in_flight)
 
     assert bodies(await at_owner.receive("t", tags="n", wait_ms=1_000)) == [b"n1"]
     await send_tagged(raw, "t", "o1")

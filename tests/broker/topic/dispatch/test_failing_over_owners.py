@@ -228,5 +228,5 @@ async def test_nothing_is_lost_early_overtaken_or_doubled(
 
         subscription = (await scene.node.topic()).state.subscriptions["s"]
         assert subscription.backlog_messages == 0
-        assert len(subscription.counts) == subscription.dispatch_counts().waiting_entries == 0
-        assert subscription.dispatch_counts().in_flight_entries == 0
+        assert len(subscription.counts) == subscription.view.counts().waiting_entries == 0
+        assert subscription.view.counts().in_flight_entries == 0

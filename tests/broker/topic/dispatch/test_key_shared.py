@@ -382,4 +382,4 @@ async def drain(node: Node, watcher: Watcher, published: dict[str, list[int]]) -
     assert watcher.settled == set(range(first, first + total))
     stats = snapshot_of(subscription)
     assert (stats.unacknowledged, stats.waiting, stats.set_aside, stats.held_keys) == (0, 0, 0, 0)
-    assert subscription.dispatch_counts().ordered_keys == 0
+    assert subscription.view.counts().ordered_keys == 0

@@ -66,7 +66,7 @@ async def observed(seed: int) -> list:
             await settle()
             session = consumer.session
             delivered = [(one.entry_id, *one[3:]) for one in consumer.deliveries]
-            entries = subscription.dispatch_counts().in_flight_entries
+            entries = subscription.view.counts().in_flight_entries
             cursor = (subscription.cursor.floor, subscription.cursor.chunks())
             counts = (session.permits, session.unacknowledged, entries, len(subscription.counts))
             seen.append((step, delivered, counts, cursor))

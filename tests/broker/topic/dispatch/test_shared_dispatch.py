@@ -116,7 +116,7 @@ async def test_every_message_reaches_exactly_one_of_twenty_over_joins_and_leaves
         subscription = (await node.topic()).state.subscriptions["s"]
         assert len(done) == 420
         assert subscription.backlog_messages == 0
-        assert subscription.messages_in_flight == 0
+        assert subscription.view.messages_in_flight == 0
         assert subscription.kind is SubscriptionKind.SHARED
 
 

@@ -79,11 +79,11 @@ async def test_a_subscription_holds_no_more_than_it_may() -> None:
         assert Block.SUBSCRIPTION_BOUND in reasons_of(subscription)
         one.session.redeliver(positions_of(one.deliveries))
         await settle()
-        assert subscription.messages_in_flight == 5
+        assert subscription.view.messages_in_flight == 5
 
         await two.acknowledge(*positions_of(two.deliveries))
         await settle()
-        assert subscription.messages_in_flight == 5
+        assert subscription.view.messages_in_flight == 5
         assert subscription.backlog_messages == 16
 
 
@@ -155,10 +155,10 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert one.session.unacknowledged == 56
         one.session.negative(positions_of(one.deliveries[1:2])[:5], 3_600_000)
         assert one.session.unacknowledged == 51
-        assert subscription.dispatch_counts().returned == 5
+        assert subscription.view.counts().returned == 5
         await one.acknowledge(*positions_of(one.deliveries[1:2]))
         assert one.session.unacknowledged == 46
-        assert subscription.dispatch_counts().returned == 0
+        assert subscription.view.counts().returned == 0
         await one.acknowledge(cumulative=positions_of(one.deliveries[2:3])[4])
         assert one.session.unacknowledged == 35
         subscription.acknowledge_below(40)
@@ -167,8 +167,8 @@ async def test_counts_stay_exact_whatever_settles_messages() -> None:
         assert one.session.unacknowledged == 0
         await eventually(lambda: one.session.unacknowledged == 60)
         one.session.close()
-        assert subscription.messages_in_flight == 0
-        assert subscription.dispatch_counts().returned == 60
+        assert subscription.view.messages_in_flight == 0
+        assert subscription.view.counts().returned == 60
 
 
 async def test_metrics_report_what_is_out_and_which_bound_is_met() -> None:

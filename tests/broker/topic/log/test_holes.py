@@ -53,7 +53,7 @@ async def test_a_damaged_entry_is_named_and_skipped_by_an_operator() -> None:
         reason = await held_up(consumer)
         assert f"2 entries are lost, starting at entry 4 of ledger {places[4].ledger_id}:" in reason
         assert "k1" in reason and "to skip their messages (at most 2)" in reason
-        assert (await node.topic()).state.subscriptions["s"].read_problem == reason
+        assert (await node.topic()).state.subscriptions["s"].view.read_problem == reason
         await (await Publisher.open(node, "p")).publish(b"new")
 
         await consumer.acknowledge(*map(position_of, consumer.deliveries))

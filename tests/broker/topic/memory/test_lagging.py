@@ -64,7 +64,7 @@ async def test_an_evicted_entry_is_not_skipped_while_its_bookies_are_down():
             bookie.down = True
 
         subscriber.session.add_permits(100)
-        await eventually(lambda: subscription.read_problem)
+        await eventually(lambda: subscription.view.read_problem)
         for bookie in made.ground.bookies.bookies.values():
             bookie.down = False
 

@@ -118,7 +118,7 @@ async def test_a_failing_read_is_awaited_beyond_the_timeout(queue, monkeypatch):
         patch.setattr(queue.topic.log, "cached", lambda *_position: None)
         patch.setattr(queue.topic.log, "read", fail)
         task = await queue.take(timeout_s=0)
-        await eventually(lambda: queue.subscription.read_problem)
+        await eventually(lambda: queue.subscription.view.read_problem)
         assert not task.done()
 
     assert await queue.received(task) == [b"a"]

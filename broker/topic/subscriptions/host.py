@@ -10,6 +10,7 @@ from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.dispatch.view import DispatchView
 from broker.topic.on_done import OnDone
 from broker.topic.state.state_records import StateRecord
 from ledger.position import Position
@@ -18,11 +19,12 @@ from metadata.subscriptions import SubscriptionSettings
 from tenants.group_policies import DeadLetterRule
 
 
-class SubscriptionView(DispatchHost, Protocol):
+class HelperHost(DispatchHost, Protocol):
     kind: SubscriptionKind
     deleted: bool
     is_new: bool
     dispatcher: Dispatcher[ConsumerSession]
+    view: DispatchView
     consumers: list[ConsumerSession]
     delete_record: Callable[[], Awaitable[None]] | None
 
