@@ -27,7 +27,7 @@ MAX_OPEN_READERS: Final = 128
 
 
 class Covered(NamedTuple):
-    """How far a topic's log of delayed messages has been copied into ledgers sorted by due time.
+    """How far a topic's log of delayed messages has been copied into runs.
 
     Every message up to the log position `record` has been copied. So has every message with a
     sequence number below `sequence`.
@@ -38,7 +38,7 @@ class Covered(NamedTuple):
 
 
 class RunWriter(SequentialWriter):
-    """Writes one run, a ledger of delayed messages sorted by due time.
+    """Writes one run.
 
     Create it with `ScheduleRuns.begin`.
     """
@@ -48,7 +48,7 @@ class RunWriter(SequentialWriter):
         self._runs = runs
 
     async def complete(self, replaced: Sequence[LedgerId], covered: Covered | None) -> ScheduleRun:
-        """Finish this ledger of sorted delayed messages, and record that it is complete.
+        """Finish this run, and record that it is complete.
 
         This waits for the pending entries, closes the ledger, and updates the topic record.
         `replaced` lists the older ledgers that were merged into this ledger. The same update
@@ -61,7 +61,7 @@ class RunWriter(SequentialWriter):
 
 
 class ScheduleRuns:
-    """Creates, reads and deletes a topic's runs: ledgers of delayed messages sorted by due time."""
+    """Creates, reads and deletes a topic's runs."""
 
     def __init__(
         self,
@@ -82,7 +82,7 @@ class ScheduleRuns:
 
     @property
     def covered(self) -> Covered:
-        """How far the log of delayed messages has been copied into ledgers sorted by due time."""
+        """How far the log of delayed messages has been copied into runs."""
         record = self._owned.record
         ledger_id, entry_id = record.schedule_covered
         return Covered(
@@ -90,7 +90,7 @@ class ScheduleRuns:
         )
 
     async def begin(self) -> RunWriter:
-        """Create a ledger for delayed messages sorted by due time, and return its writer.
+        """Create a run, and return its writer.
 
         The topic record lists the ledger as unfinished. Raises NotEnoughBookies, ConnectionLoss or
         LedgerFenced.
@@ -107,7 +107,7 @@ class ScheduleRuns:
     async def completed(
         self, run: ScheduleRun, replaced: Sequence[LedgerId], covered: Covered | None
     ) -> None:
-        """Mark a ledger of sorted delayed messages as finished, and delete the ledgers it replaces.
+        """Mark a run as finished, and delete the runs that it replaces.
 
         Raises LedgerFenced.
         """
@@ -130,7 +130,7 @@ class ScheduleRuns:
         await self._deleted(replaced)
 
     async def drop(self, ledger_ids: Sequence[LedgerId]) -> None:
-        """Remove these ledgers of sorted delayed messages from the topic record, and delete them.
+        """Remove these runs from the topic record, and delete them.
 
         Raises LedgerFenced.
         """
@@ -139,7 +139,7 @@ class ScheduleRuns:
             await self._deleted(ledger_ids)
 
     async def drop_unfinished(self) -> None:
-        """Delete the ledgers of sorted delayed messages that were left half written."""
+        """Delete the runs that were left half written."""
         unfinished = _unfinished(self._owned.record)
         if unfinished:
             # Check the record again: a write whose caller was cancelled may have completed a run.
@@ -153,7 +153,7 @@ class ScheduleRuns:
     async def read(
         self, ledger_id: LedgerId, first: int, max_entries: int, max_bytes: int
     ) -> list[bytes]:
-        """Read a finished ledger of sorted delayed messages, starting at the entry id `first`.
+        """Read a finished run, starting at the entry id `first`.
 
         The result respects `max_entries` and `max_bytes`, but always has at least one entry. Raises
         EntryUnknown if the read should be retried later, and EntryNotFound or LedgerNotFound if

@@ -142,6 +142,7 @@ def _scan(content: bytes, count: int) -> tuple[int, bool] | None:
     """
     at, latest, has_keys, headers_left = 0, -MAX_TIMESTAMP_MS, True, MAX_PROPERTIES
     for offset in range(0, 2 * count, 2):
+        # The record's length. All varints are zigzag-encoded: n is 2n, and -1 is 1.
         if (size := content[at]) < 0x80:
             at += 1
         elif (high := content[at + 1]) < 0x80:
@@ -149,18 +150,21 @@ def _scan(content: bytes, count: int) -> tuple[int, bool] | None:
         else:
             size, at = _unsigned(content, at)
         end = at + (size >> 1 ^ -(size & 1))
+        # One byte of attributes, which is skipped, and the timestamp delta.
         if (delta := content[at + 1]) < 0x80:
             at += 2
         else:
             delta, at = _unsigned(content, at + 1)
         if (delta := delta >> 1 ^ -(delta & 1)) > latest:
             latest = delta
+        # The offset delta, which stays encoded, like `offset`.
         if (found := content[at]) < 0x80:
             at += 1
         elif (high := content[at + 1]) < 0x80:
             found, at = found - 0x80 | high << 7, at + 2
         else:
             found, at = _unsigned(content, at)
+        # The key's length, which is -1 for null, and the key.
         if (size := content[at]) == 1:
             has_keys, at = False, at + 1
         elif size & 0x81:
@@ -168,6 +172,7 @@ def _scan(content: bytes, count: int) -> tuple[int, bool] | None:
             has_keys, at = has_keys and size >= 0, at + max(size, 0)
         else:
             at += 1 + (size >> 1)
+        # The value's length, and the value.
         if not (size := content[at]) & 0x81:
             at += 1 + (size >> 1)
         elif size & 0x81 == 0x80 and (high := content[at + 1]) < 0x80:
@@ -175,6 +180,7 @@ def _scan(content: bytes, count: int) -> tuple[int, bool] | None:
         else:
             size, at = _varint(content, at)
             at += max(size, 0)
+        # The number of headers, and the headers. Afterwards, `at` is at the last byte.
         if content[at]:
             size, at = _varint(content, at)
             if size < 0 or (headers_left := headers_left - size) < 0:
