@@ -9,9 +9,8 @@ from crc32c import crc32c
 from broker.api.requests import ChecksumMismatch
 from broker.topic.publishing.batch import Batch
 from magnetar.entry import EntryHeader, Flag, check, parse_header
-from magnetar.entry.foreign import foreign_protocol
+from magnetar.entry.foreign import READABLE_PROTOCOLS, foreign_protocol
 from magnetar.entry.header import check_single, max_payload_bytes
-from magnetar.entry.layout import WireProtocol
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -23,7 +22,6 @@ from magnetar.runtime.network import Buffer
 from tenants.policies import TopicPolicies
 
 _DEFAULT_MAX_BYTES: Final = TopicPolicies().max_message_size_bytes
-_PROTOCOLS: Final = frozenset({WireProtocol.PULSAR, WireProtocol.KAFKA})
 
 
 def verified_header(batch: Buffer, max_bytes: int) -> EntryHeader:
@@ -84,7 +82,7 @@ def refusal_of(
     if (
         not is_from_handler
         and header.flags & Flag.FOREIGN
-        and (protocol := foreign_protocol(batch, header)) not in _PROTOCOLS
+        and (protocol := foreign_protocol(batch, header)) not in READABLE_PROTOCOLS
     ):
         return NotSupported(
             f"cannot store the batch: it has the format of the unknown protocol {protocol}; upgrade"

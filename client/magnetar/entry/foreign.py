@@ -10,6 +10,7 @@ from magnetar.entry.layout import FORMAT_VERSION, HEADER, Flag, WireProtocol
 from magnetar.entry.prefix import prefix_bytes
 from magnetar.errors import InvalidFrame
 
+READABLE_PROTOCOLS = frozenset({WireProtocol.PULSAR, WireProtocol.KAFKA})
 _KAFKA = int(WireProtocol.KAFKA)  # reading a member of an enum is slow
 _FOREIGN_FIELDS = struct.Struct("<4xB19xI12xI4xH")
 """These fields of `HEADER`: the version, the count, the stored bytes and the size of the name."""
