@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode test-bytecode zookeeper help setup demo playground test test-extended test-newest test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-newest test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -20,7 +20,7 @@ by_file := --dist loadfile --max-worker-restart 0
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{ printf "%-15s %s\n", $$1, $$2 }'
 
-setup: bytecode test-bytecode ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
+setup: bytecode .venv/.tests-compiled ## Create .venv with everything that this tree needs (make setup PYTHON=python3.14)
 
 ifeq ($(origin PYTHON),command line)
 .PHONY: $(installed) .venv/.demo-set-up .venv/.playground-set-up
@@ -43,8 +43,9 @@ bytecode: $(installed)
 
 # Collecting the tests compiles them and what they import. Otherwise each worker would do that.
 # The run that follows reports any error.
-test-bytecode: $(installed)
+.venv/.tests-compiled: $(installed)
 	@$(python) -m pytest --collect-only -qq >/dev/null 2>&1 || true
+	@touch $@
 
 demo: .venv/.demo-set-up ## Stripe flights over a cluster, add a bookie, kill a bookie and a broker, compare the result
 	@$(compile)
@@ -68,7 +69,7 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 		|| echo "protobuf code cannot be generated or checked here; its generator is built for Python 3.11 to 3.13" >&2
 
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
-	@$(MAKE) --no-print-directory --jobs 2 types test-bytecode bytecode zookeeper .cache/axe.js .venv/generator lint
+	@$(MAKE) --no-print-directory --jobs 2 types .venv/.tests-compiled bytecode zookeeper .cache/axe.js .venv/generator lint
 	@$(python) -m pytest -n 4 $(by_file) -m "not slow and not extended"
 
 test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and further seeds that CI runs after `make test`

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 import typer.testing
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from magnetar.authentication import VARIABLES
 from server.garbage_collection import YOUNG_OBJECTS
@@ -53,6 +54,9 @@ settings.register_profile(
     "magnetar", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
 settings.load_profile("magnetar")
+# Hypothesis would parse each imported module for constants, so its examples would depend on which
+# tests have run before.
+providers.is_local_module_file = lambda _path: False
 
 
 @pytest.fixture(scope="session", autouse=True)

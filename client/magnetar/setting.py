@@ -191,7 +191,7 @@ def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
 
 
 def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "") -> Settings:
-    """Return a copy of the settings with `values` applied. Unknown keys are ignored."""
+    """Return the settings with `values` applied. Unknown keys are ignored."""
     changes: dict[str, Any] = {}
     for field in dataclasses.fields(one):  # type: ignore[arg-type]
         if prefix + field.name in values:
@@ -199,8 +199,9 @@ def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "")
         elif _GROUP in field.metadata:
             _, name = field.metadata[_GROUP]
             part = getattr(one, field.name)
-            changes[field.name] = with_settings(part, values, _joined(prefix, name))
-    return dataclasses.replace(one, **changes)  # type: ignore[type-var]
+            if (changed := with_settings(part, values, _joined(prefix, name))) is not part:
+                changes[field.name] = changed
+    return dataclasses.replace(one, **changes) if changes else one  # type: ignore[type-var]
 
 
 def _joined(prefix: str, name: str) -> str:

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from types import FrameType
 
-from magnetar.runtime import clock
+from tests.support.idle_time import time_passes_only_when_idle
 
 ROOT = Path(__file__).parents[2]
 ROUNDS = 5
@@ -21,11 +21,12 @@ SENDS = (1 + COUNTS) * ROUNDS
 async def calls_per_message(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
     """Let each function send and await messages. Return the calls by `file:function`.
 
-    Periodic tasks, which sleep on the clock, are left out. Other timers add calls whenever they
-    fire, so the lowest of several counts is returned.
+    The calls are counted on virtual time, so a busy machine fires no timers. Sockets and threads
+    can still split a turn's work, so the lowest of several counts is returned.
     """
-    await _send_rounds(sends)
-    return min([await _count_once(sends) for _ in range(COUNTS)], key=Counter.total)
+    with time_passes_only_when_idle():
+        await _send_rounds(sends)
+        return min([await _count_once(sends) for _ in range(COUNTS)], key=Counter.total)
 
 
 async def _send_rounds(sends: Sequence[Callable[[], Awaitable[object]]]) -> None:
@@ -37,11 +38,11 @@ async def _send_rounds(sends: Sequence[Callable[[], Awaitable[object]]]) -> None
 
 
 async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Counter[str]:
-    by_task: defaultdict[object, Counter[tuple[str, str]]] = defaultdict(Counter)
+    calls: Counter[tuple[str, str]] = Counter()
 
     def count(frame: FrameType, event: str, _argument: object) -> None:
         if event == "call":
-            by_task[asyncio.current_task()][frame.f_code.co_filename, frame.f_code.co_name] += 1
+            calls[frame.f_code.co_filename, frame.f_code.co_name] += 1
 
     before = sys.getprofile()
     sys.setprofile(count)
@@ -49,9 +50,6 @@ async def _count_once(sends: Sequence[Callable[[], Awaitable[object]]]) -> Count
         await _send_rounds(sends)
     finally:
         sys.setprofile(before)
-    calls = sum(
-        (one for one in by_task.values() if (clock.__file__, "sleep") not in one), Counter()
-    )
     found: Counter[str] = Counter()
     for (file, function), number in calls.items():
         found[f"{file.removeprefix(f'{ROOT}/')}:{function}"] += number / (len(sends) * ROUNDS)

@@ -19,9 +19,7 @@ PRODUCERS = 40
 PARTITIONS = 30
 
 
-async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path, monkeypatch):
-    # A busy machine looks like a long link, on which a producer spaces its batches.
-    monkeypatch.setattr("magnetar.sending.producer_core.LONG_ROUND_TRIP_S", 3_600)
+async def test_many_producers_of_the_sdk_that_await_each_message(tmp_path):
     cluster = ClusterOnDisk(tmp_path)
     async with cluster, client_of(cluster) as client:
         producers = [await client.create_producer("orders") for _ in range(PRODUCERS)]

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from tests.client.partitioned import Place, data, place, received
+from tests.support.long_link import LongLink
 from tests.support.waiting import eventually
 
 PARTITIONS = 10
@@ -87,21 +86,20 @@ async def test_a_quiet_partition_is_polled_though_others_had_more() -> None:
 
 @pytest.mark.extended
 async def test_a_job_that_waited_when_its_link_was_cut_comes_again() -> None:
-    async with place() as made:
+    link = LongLink()
+    async with (
+        place() as made,
+        link.port_to(int(made.broker.url.rpartition(":")[2])) as port,
+        Client(f"magnetar://127.0.0.1:{port}") as client,
+    ):
         await made.create("jobs", PARTITIONS)
         producer = await made.client.create_producer("jobs", batching_enabled=False)
         await producer.send_many(JOBS)  # in turn to each partition
-        consumer: Any = await workers(made.client)
-        links = consumer._members.links.values()
+        consumer = await workers(client)
+        await eventually(lambda: out(made), 1)
 
-        async def has_settled() -> bool:
-            return await out(made) == 1 and (not any(one._queue._granted for one in links))
-
-        await eventually(has_settled, timeout_s=5)
-        (waits,) = (one for one in links if one.ready_messages)
-
-        before = waits._stream
-        before.close()
-        await eventually(lambda: waits._stream not in (None, before), timeout_s=5)
+        link.cut()
+        await eventually(lambda: out(made), 0)
+        link.heal()
 
         assert sorted(data(await received(consumer, len(JOBS)))) == sorted(JOBS)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, MutableMapping, MutableSequence
 from copy import deepcopy
+from functools import cache
 from itertools import islice
 from typing import Any
 
@@ -122,7 +123,7 @@ class AdminService:
         operation = OPERATIONS[name]
         request_type = getattr(admin_pb2, method.input_type.name)
         reply_type = getattr(admin_pb2, method.output_type.name)
-        (group,) = (one for one in CALL_GROUPS if hasattr(one, name))
+        group = _group_of(name)
 
         async def handle(frame: bytes, context: Context) -> bytes:
             call, reply = _Call(name, request_type, frame), reply_type()
@@ -146,6 +147,12 @@ class AdminService:
             return encoded
 
         return handle
+
+
+@cache
+def _group_of(method: str) -> Any:
+    (group,) = (one for one in CALL_GROUPS if hasattr(one, method))
+    return group
 
 
 class _Call:
