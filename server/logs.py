@@ -12,7 +12,7 @@ from magnetar import request_id
 from magnetar.cli.options import LogFormat, LogLevel
 
 DATE_FORMAT: Final = "%Y-%m-%dT%H:%M:%S"
-VERBOSE_LIBRARIES: Final = ("kazoo", "asyncio", "grpc")
+VERBOSE_LIBRARIES: Final = ("kazoo", "asyncio", "grpc", "httpx2")
 """The libraries that log too much at INFO.
 
 If the server's log level is INFO, these libraries log only warnings and errors.

@@ -12,10 +12,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
-from http.client import HTTPException
 from typing import Any, Final
-from urllib import request
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlsplit
 
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
@@ -109,15 +107,29 @@ def fetch(
 
     Raises Unauthorized if the provider refuses the form, and ConnectionFailed for other failures.
     """
-    accepted = "application/json" if form else "application/json, application/jwk-set+json"
-    headers = {"Accept": accepted, "User-Agent": f"magnetar/{__version__}"}
+    import httpx2  # a slow import, which most programs never need
+
+    headers = {
+        "Accept": "application/json" if form else "application/json, application/jwk-set+json",
+        "Accept-Encoding": "identity",
+        "User-Agent": f"magnetar/{__version__}",
+    }
     if authorization:
         headers["Authorization"] = authorization
-    sent = request.Request(url, None if form is None else urlencode(form).encode(), headers)
     try:
-        with _opener(url, tls).open(sent, timeout=timeout_s) as response:
-            status, body = response.status, response.read(MAX_RESPONSE_BYTES)
-    except (OSError, HTTPException, ValueError) as error:
+        with httpx2.stream(
+            "GET" if form is None else "POST",
+            url,
+            data=form,
+            headers=headers,
+            timeout=timeout_s,
+            verify=tls or ssl.create_default_context(),
+            follow_redirects=False,  # a redirect could leak a secret or drop TLS
+            trust_env=not is_loopback(urlsplit(url).hostname or ""),  # the proxy variables
+        ) as response:
+            status, body = response.status_code, next(response.iter_raw(MAX_RESPONSE_BYTES), b"")
+    # A SOCKS proxy without its package is an ImportError.
+    except (httpx2.HTTPError, httpx2.InvalidURL, ImportError, OSError, ValueError) as error:
         raise ConnectionFailed(f"cannot reach {url}: {error}") from error
     if status in (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE):
         throttled = _Throttled(f"{url} responded with status {status}")
@@ -140,13 +152,3 @@ def fetch(
     if status != HTTPStatus.OK:
         raise ConnectionFailed(f"{url} responded with status {status}")
     return document
-
-
-def _opener(url: str, tls: ssl.SSLContext | None) -> request.OpenerDirector:
-    """Build an opener that ignores redirects, which could leak a secret or drop TLS."""
-    opener = request.OpenerDirector()
-    opener.add_handler(request.HTTPHandler())
-    opener.add_handler(request.HTTPSHandler(context=tls))
-    if not is_loopback(urlsplit(url).hostname or ""):
-        opener.add_handler(request.ProxyHandler())
-    return opener

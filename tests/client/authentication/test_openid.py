@@ -1,0 +1,60 @@
+"""Requests to an identity provider: redirects, the size limit and proxies."""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+import pytest
+
+from magnetar.errors import ConnectionFailed
+from magnetar.runtime.openid import MAX_RESPONSE_BYTES, fetch
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Responds to `/STATUS/SIZE` with a JSON object of that size. As a proxy, it refuses."""
+
+    def do_GET(self) -> None:
+        status, size_bytes = map(int, self.path.split("/")[1:])
+        self.send_response(status)
+        self.send_header("Location", "/200/2")
+        self.end_headers()
+        self.wfile.write(b"{" + b" " * (size_bytes - 2) + b"}")
+
+    def do_CONNECT(self) -> None:
+        self.send_error(403, f"no tunnel to {self.path}")
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def url(monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        server.shutdown()
+
+
+def test_a_redirect_is_not_followed(url: str) -> None:
+    with pytest.raises(ConnectionFailed, match="status 307"):
+        fetch(f"{url}/307/2", 30)
+
+
+def test_a_response_has_a_size_limit(url: str) -> None:
+    assert fetch(f"{url}/200/{MAX_RESPONSE_BYTES}", 30) == {}
+    with pytest.raises(ConnectionFailed, match="JSON object of at most"):
+        fetch(f"{url}/200/{MAX_RESPONSE_BYTES + 1}", 30)
+
+
+def test_a_proxy_is_used_except_for_loopback(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("http_proxy", url)
+    monkeypatch.setenv("https_proxy", url)
+
+    assert fetch(f"{url}/200/2", 30) == {}
+    with pytest.raises(ConnectionFailed, match=r"no tunnel to login\.invalid:443"):
+        fetch("https://login.invalid/keys", 30)
