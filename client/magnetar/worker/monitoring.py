@@ -8,9 +8,15 @@ import socket
 import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Final
+
+from prometheus_client import generate_latest
+from prometheus_client.core import CounterMetricFamily as Counter
+from prometheus_client.core import GaugeMetricFamily as Gauge
+from prometheus_client.registry import Collector
 
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Listener
@@ -22,11 +28,13 @@ from magnetar.worker.signatures import name_of
 TIMEOUT_S: Final = 5.0
 """How long to wait for a request, and for the event loop to respond."""
 
-_METRICS: Final[tuple[tuple[str, str, str, Callable[[Listener], int]], ...]] = (
-    ("handled_total", "counter", "Messages whose handler succeeded.", lambda one: one.handled),
-    ("failed_total", "counter", "Handler calls that failed.", lambda one: one.failed),
-    ("running_handlers", "gauge", "Handler calls in progress.", lambda one: one.running_calls),
-    ("connected", "gauge", "1 if the handler is connected.", lambda one: int(one.is_receiving)),
+_LABELS: Final = ("handler", "subscription", "topics")
+_Family = type[Counter | Gauge]
+_METRICS: Final[tuple[tuple[_Family, str, str, Callable[[Listener], int]], ...]] = (
+    (Counter, "handled_total", "Messages whose handler succeeded.", lambda one: one.handled),
+    (Counter, "failed_total", "Handler calls that failed.", lambda one: one.failed),
+    (Gauge, "running_handlers", "Handler calls in progress.", lambda one: one.running_calls),
+    (Gauge, "connected", "1 if the handler is connected.", lambda one: one.is_receiving),
 )
 
 
@@ -40,31 +48,27 @@ async def page(app: App, path: str) -> tuple[HTTPStatus, str]:
                 return HTTPStatus.OK, "ok\n"
             return HTTPStatus.SERVICE_UNAVAILABLE, "not all handlers are connected\n"
         case "/metrics":
-            return HTTPStatus.OK, "".join(_metrics(app))
+            return HTTPStatus.OK, generate_latest(_Metrics(app)).decode()
     return HTTPStatus.NOT_FOUND, "use /healthz, /readyz or /metrics\n"
 
 
-def _metrics(app: App) -> Iterator[str]:
-    for name, kind, text, read in _METRICS:
-        yield f"# HELP magnetar_worker_{name} {text}\n# TYPE magnetar_worker_{name} {kind}\n"
-        for binding, listener in app._listeners:
-            labels = {
-                "handler": name_of(binding.handler),
-                "subscription": binding.subscription,
-                "topics": _text_of(binding.topics),
-            }
-            shown = ",".join(f'{key}="{_escaped(value)}"' for key, value in labels.items())
-            yield f"magnetar_worker_{name}{{{shown}}} {read(listener)}\n"
+@dataclass
+class _Metrics(Collector):
+    app: App
+
+    def collect(self) -> Iterator[Counter | Gauge]:
+        for kind, name, text, read in _METRICS:
+            family = kind(f"magnetar_worker_{name}", text, labels=_LABELS)
+            for binding, listener in self.app._listeners:
+                labels = name_of(binding.handler), binding.subscription, _text_of(binding.topics)
+                family.add_metric(labels, read(listener))
+            yield family
 
 
 def _text_of(topics: Topics) -> str:
     if isinstance(topics, re.Pattern):
         return topics.pattern
     return topics if isinstance(topics, str) else ",".join(topics)
-
-
-def _escaped(label: str) -> str:
-    return label.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
 @contextmanager

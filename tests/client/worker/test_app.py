@@ -295,7 +295,9 @@ def test_an_ended_consumer_shows_in_the_pages_and_is_raised(url, client, topic):
             await wait_until_drained(own, topic, 'a"b')
             assert (await page(app, "/readyz"))[0] == 200
             labels = f'{{handler="<lambda>",subscription="a\\"b",topics="{topic}"}}'
-            assert f"magnetar_worker_handled_total{labels} 3\n" in (await page(app, "/metrics"))[1]
+            assert (
+                f"magnetar_worker_handled_total{labels} 3.0\n" in (await page(app, "/metrics"))[1]
+            )
             await own.admin.subscriptions.delete(topic, 'a"b', force=True)
             await asyncio.gather(app._listeners[0][1].finished(), return_exceptions=True)
             assert (await page(app, "/readyz"))[0] == 503

@@ -149,7 +149,7 @@ def test_the_pages_are_served(folder, client, topic):
             wait_until_drained(client, topic, name)
 
         assert get("/healthz") == get("/readyz") == "ok\n"
-        assert re.findall(r"^magnetar_worker_handled_total.* (\d+)$", get("/metrics"), re.M) == [
+        assert re.findall(r"^magnetar_worker_handled_total.* (\d+)\.0$", get("/metrics"), re.M) == [
             *"33"
         ]
         with pytest.raises(HTTPError, match="403") as refused:
