@@ -26,8 +26,6 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from magnetar.errors import InvalidArgument, Unauthorized
 from magnetar.identity import Identity, check_token_size
-from magnetar.runtime.pem import as_ascii
-from magnetar.runtime.small_files import decoded
 
 LEAST_SECRET_BYTES: Final = 32
 SECRET_ALGORITHMS: Final = ("HS256", "HS384", "HS512")
@@ -45,6 +43,8 @@ _SCOPE_CLAIMS: Final = ("scope", "scp")
 """Claims whose value is a space-separated list of names."""
 
 _KEY_MARKERS: Final = re.compile(rb'BEGIN |"kty"|^(ssh-|ecdsa-sha2-|data:)')
+_WIDE_TEXT: Final = re.compile(rb"(?:[!-~]\0{1,3}){8}")
+"""Any bytes can be a shared secret, but a public key that was saved as UTF-16 must not be one."""
 _LOADERS: Final[tuple[Callable[[bytes], Any], ...]] = (
     serialization.load_pem_public_key,
     serialization.load_der_public_key,
@@ -250,8 +250,10 @@ def _content(where: str) -> bytes:
         content = path.read_bytes()
     except OSError as error:
         raise InvalidArgument(f"cannot read the key {path}: {error.strerror}") from error
+    if _WIDE_TEXT.search(content):
+        raise InvalidArgument(f"cannot read the key {path}: it is not UTF-8; save it as UTF-8")
     with suppress(UnicodeError):
-        return decoded(content).encode("ascii").rstrip(b"\r\n")
+        return content.decode("utf-8-sig").encode("ascii").rstrip(b"\r\n")
     return content
 
 
@@ -262,10 +264,10 @@ def _asymmetric_key(content: bytes, where: str) -> Any:
     secret, because anyone who has the public key could then sign tokens.
     """
     for load in _LOADERS:
-        for unpack in (bytes, b64decode, as_ascii):
+        for unpack in (bytes, b64decode):
             with suppress(ValueError, TypeError, UnsupportedAlgorithm):
                 return load(unpack(content))
-    if _KEY_MARKERS.search(as_ascii(content)):
+    if _KEY_MARKERS.search(content):
         raise InvalidArgument(
             f"cannot read the key in {where}: it must be in PEM or DER, without a password"
         )

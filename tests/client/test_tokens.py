@@ -129,16 +129,18 @@ def test_a_public_key_is_recognised_however_it_is_saved(tmp_path: Path) -> None:
     body, file = "".join(pem.splitlines()[1:-1]), tmp_path / "key"
     for content in (
         pem.encode("utf-8-sig"),
-        pem.encode("utf-16"),
         f"# ours\r\n{pem}".encode(),
         body.encode(),
         base64.b64decode(body),
         pem.replace("\n", "\r").encode(),
-        pem.encode("utf-16-le"),
-        f"# Zürich\n{pem}".encode("utf-16"),
     ):
         file.write_bytes(content)
         assert Key.read(str(file)).algorithm == "ES256"
+    for encoding in ("utf-16", "utf-16-be", "utf-32"):
+        for text in (f"# Zürich\n{pem}", body):
+            file.write_text(text, encoding)
+            with pytest.raises(InvalidArgument, match="save it as UTF-8"):
+                Key.read(str(file))
     for text in (pem[:80], f"ssh-ed25519 {body}", f'{{"kty": "EC", "x": "{body}"}}'):
         file.write_text(text)
         with pytest.raises(InvalidArgument, match="must be in PEM or DER"):

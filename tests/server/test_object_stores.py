@@ -164,7 +164,7 @@ async def test_a_private_authority_is_trusted_only_if_it_is_named(s3, tmp_path, 
     "content",
     [
         KEYS.encode(),
-        f"# keys\n[magnetar]\nregion = x\n{KEYS}".replace("\n", " \r\n").encode("utf-16"),
+        f"# keys\n[magnetar]\nregion = x\n{KEYS}".replace("\n", " \r\n").encode("utf-8-sig"),
         f"[other]\naws_access_key_id = no\n\n[default]\n{KEYS}".encode("utf-8-sig"),
         b"export AWS_ACCESS_KEY_ID='ID' # ours\nAWS_SECRET_ACCESS_KEY=\"hush/+=\"",
     ],

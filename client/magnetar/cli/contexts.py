@@ -24,7 +24,6 @@ from magnetar.cli.parsing.option_sources import source_of
 from magnetar.cli.printing import dump, note, table
 from magnetar.cli.saved_contexts import PASSWORDS, URL_VARIABLE, SavedContexts
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import decoded
 
 app = typer.Typer(help="Save the URLs and credentials of clusters.", no_args_is_help=True)
 
@@ -79,7 +78,7 @@ def _secret(what: str) -> str:
     if sys.stdin.isatty():
         return str(typer.prompt(what.capitalize(), hide_input=True, err=True))
     try:
-        text = decoded(sys.stdin.buffer.read()).rstrip("\r\n")
+        text = sys.stdin.buffer.read().decode("utf-8-sig").rstrip("\r\n")
     except UnicodeDecodeError:
         text = ""
     if not text or "\0" in text:

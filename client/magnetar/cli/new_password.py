@@ -8,7 +8,6 @@ from contextlib import suppress
 import typer
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import decoded
 
 
 def read_password() -> str:
@@ -16,6 +15,6 @@ def read_password() -> str:
     if sys.stdin.isatty():
         return str(typer.prompt("Password", hide_input=True, confirmation_prompt=True, err=True))
     with suppress(UnicodeDecodeError):
-        if password := decoded(sys.stdin.buffer.read()).rstrip("\r\n"):
+        if password := sys.stdin.buffer.read().decode("utf-8-sig").rstrip("\r\n"):
             return password
     raise InvalidArgument("the password on stdin is empty or not valid UTF-8")

@@ -6,7 +6,6 @@ import re
 import ssl
 from base64 import b64decode
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Final
 
 from magnetar.errors import InvalidArgument
@@ -18,7 +17,6 @@ _PRIVATE_KEY: Final = re.compile(
     rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL
 )
 _DER_SEQUENCE: Final = b"\x30"
-_NOT_FOR_OPENSSL: Final = re.compile(rb"\0|\r(?!\n)")
 _KEY_KINDS: Final = {
     "RSA": "06092a864886f70d010101",
     "P-256": "06082a8648ce3d030107",
@@ -30,15 +28,6 @@ _KEY_KINDS: Final = {
 """The DER bytes that identify the type of a certificate's public key (not of its signature)."""
 
 
-def as_ascii(content: bytes) -> bytes:
-    """Convert PEM text to ASCII with LF line endings.
-
-    The input may be UTF-16 or UTF-32, with or without a byte-order mark. Non-ASCII characters are
-    garbled, which is harmless because they occur only outside the PEM blocks.
-    """
-    return re.sub(rb"\r\n?", b"\n", content.replace(b"\0", b""))
-
-
 def key_kind(chain: bytes) -> str:
     """Return the key type of the first certificate, such as `P-256`, or "" if it is unknown."""
     der = b64decode(chain.split(b"-----")[2])
@@ -48,21 +37,21 @@ def key_kind(chain: bytes) -> str:
 def read_certificates(path: str) -> bytes:
     """Read the certificates in a PEM or DER file, and return them as PEM."""
     content = _read(path)
-    if found := CERTIFICATE.findall(as_ascii(content)):
+    if found := CERTIFICATE.findall(content):
         return b"\n".join([*found, b""])
     if content.startswith(_DER_SEQUENCE):
         return ssl.DER_cert_to_PEM_cert(content).encode()
     raise InvalidArgument(
-        f"{path} has no certificate: give a PEM file with `-----BEGIN CERTIFICATE-----`"
+        f"{path} has no certificate: give a UTF-8 PEM file with `-----BEGIN CERTIFICATE-----`"
     )
 
 
 def read_private_key(path: str) -> bytes:
     """Read the private key in a PEM file."""
-    found = _PRIVATE_KEY.search(as_ascii(_read(path)))
+    found = _PRIVATE_KEY.search(_read(path))
     if found is None:
         raise InvalidArgument(
-            f"{path} has no private key: give a PEM file with `-----BEGIN PRIVATE KEY-----`"
+            f"{path} has no private key: give a UTF-8 PEM file with `-----BEGIN PRIVATE KEY-----`"
         )
     if b"ENCRYPTED" in found[0]:
         raise InvalidArgument(
@@ -79,13 +68,7 @@ def load_pair(context: ssl.SSLContext, certificate_path: str, key_path: str) -> 
     """
     chain, key = read_certificates(certificate_path), read_private_key(key_path)
     try:
-        if any(_NOT_FOR_OPENSSL.search(_read(path)) for path in (certificate_path, key_path)):
-            with TemporaryDirectory() as folder:  # `ssl` loads keys only from files
-                both = Path(folder, "pair.pem")
-                both.write_bytes(key + chain)
-                context.load_cert_chain(both, password="")
-        else:
-            context.load_cert_chain(certificate_path, key_path, password="")
+        context.load_cert_chain(certificate_path, key_path, password="")
     except OSError as error:
         raise InvalidArgument(
             f"cannot use the certificate {certificate_path} with the key {key_path}: both must be"

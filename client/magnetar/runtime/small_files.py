@@ -2,50 +2,30 @@
 
 from __future__ import annotations
 
-import codecs
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 from magnetar.errors import InvalidArgument
-
-MARKS: Final = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-"""Byte-order marks and their encodings, in the order in which they must be tried."""
 
 Content = TypeVar("Content")
 
 
-def mark_of(head: bytes) -> tuple[bytes, str]:
-    """Return the byte-order mark at the start of `head`, and the encoding that the mark indicates.
-
-    Both values are empty if there is no byte-order mark.
-    """
-    return next(((mark, name) for mark, name in MARKS if head.startswith(mark)), (b"", ""))
-
-
-def decoded(content: bytes) -> str:
-    """Decode text in the encoding that its byte-order mark indicates, by default UTF-8.
-
-    Raises UnicodeDecodeError.
-    """
-    mark, encoding = mark_of(content)
-    return content[len(mark) :].decode(encoding or "utf-8")
-
-
-def text_of(path: Path) -> str:
-    """Read a text file. Raises InvalidArgument, whose message never quotes the content."""
+def text_of(path: Path, max_mib: int | None = None) -> str:
+    """Read a UTF-8 file. Raises InvalidArgument, whose message never quotes the content."""
     try:
-        return decoded(path.read_bytes())
+        with path.open("rb") as file:
+            content = file.read(max_mib and max_mib << 20)
+            if max_mib and file.read(1):
+                raise InvalidArgument(
+                    f"cannot read {path}: it is over the limit of {max_mib} MiB; is it the right"
+                    " file?"
+                )
+        return content.decode("utf-8-sig")
     except OSError as error:
         raise InvalidArgument(f"cannot read {path}: {error.strerror}") from error
     except UnicodeDecodeError:
-        raise InvalidArgument(f"cannot read {path}: unknown encoding; save it as UTF-8") from None
+        raise InvalidArgument(f"cannot read {path}: it is not UTF-8; save it as UTF-8") from None
 
 
 class ReloadedFile(Generic[Content]):

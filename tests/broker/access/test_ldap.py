@@ -121,7 +121,7 @@ async def test_a_group_may_have_a_number_sign(directory: LdapSettings) -> None:
 
 async def test_the_authority_may_be_in_utf_16(directory: LdapSettings) -> None:
     file = Path(directory.trust_certs)
-    file.write_text(file.read_text(), "utf-16")
+    file.write_text(file.read_text(), "utf-8-sig")
     assert await identify(directory)
 
 

@@ -274,7 +274,7 @@ async def test_passwords_of_a_file(made: InProcessCluster, tmp_path: Path) -> No
     file = tmp_path / "users"
     users(file, "set", "root", given="sésame: open\r\n")
     assert file.stat().st_mode & 0o077 == 0 and "open" not in file.read_text()
-    file.write_text(f"# staff\r\n\r\n{file.read_text()}", "utf-16")
+    file.write_text(f"# staff\r\n\r\n{file.read_text()}", "utf-8-sig")
     assert users(file, "list") == "root\n"
     limits = AuthenticationLimits(cache_s=0.3, timeout_s=60)
     async with (

@@ -378,7 +378,7 @@ async def test_the_command_line_imports_and_manages_users(node, users, tmp_path)
         {"name": "clear", "password": "test12"},
         {"name": "rabbit", "password_hash": RABBITMQ, "tags": ["administrator"]},
     ]
-    (definitions := tmp_path / "d.json").write_text(json.dumps({"users": listed}), "utf-16")
+    (definitions := tmp_path / "d.json").write_text(json.dumps({"users": listed}), "utf-8-sig")
 
     assert "imported: 3;" in (await run("import", str(text), "--group", "g")).stdout
     partly = await run("import", str(definitions))

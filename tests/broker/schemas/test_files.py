@@ -35,7 +35,7 @@ def uploaded(text, kind="", latest=None, **more):
     return found
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("text", [PROTO, f"// a\n/* b */ {AVRO} // c"], ids=["proto", "avro"])
 def test_a_file_has_the_same_schema_however_it_is_saved(tmp_path, text, newline, encoding):

@@ -79,7 +79,7 @@ async def test_a_password_is_sent_as_in_http() -> None:
         AuthenticationBasic("a:b", "c")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 async def test_an_option_overrides_the_identity_in_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str
 ) -> None:

@@ -44,7 +44,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     path = tmp_path / "settings" / "contexts.json"
     monkeypatch.chdir(tmp_path)
     with patch.dict(os.environ, {"MAGNETAR_CONTEXTS_FILE": str(path)}, clear=True):
-        run(f"context add prod --url {PROD} --token-stdin", "a.b.c\r\n".encode("utf-16"))
+        run(f"context add prod --url {PROD} --token-stdin", "a.b.c\r\n".encode("utf-8-sig"))
         run(f"context add test --url {TEST} --username ann --password-stdin", b"sesame\n")
         run("context use prod")
         yield path

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from magnetar.cli.messaging.lines import check_encoding, lines_of, read_text
+from magnetar.cli.messaging.lines import check_encoding, lines_of
 from magnetar.errors import InvalidArgument
 
 TYPED = "grün\n\n日本 "
@@ -35,11 +35,10 @@ def test_lines_are_what_was_typed(tmp_path: Path, encoding: str, newline: str, l
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-be", "utf-16-le"])
-def test_utf_16_without_a_mark_is_refused_by_its_name(tmp_path: Path, encoding: str) -> None:
+def test_utf_16_without_a_mark_is_converted_only_if_named(tmp_path: Path, encoding: str) -> None:
     file = written(tmp_path, "grün\r\n".encode(encoding))
 
-    with pytest.raises(InvalidArgument, match=f"looks like {encoding}.*--encoding {encoding}"):
-        lines(file)
+    assert lines(file)[0].startswith("grün".encode(encoding))
     assert lines(file, encoding) == ["grün".encode()]
 
 
@@ -96,11 +95,3 @@ def test_lines_of_a_pipe_come_as_soon_as_they_are_there(monkeypatch: pytest.Monk
 def test_an_unknown_encoding_is_refused(name: str) -> None:
     with pytest.raises(InvalidArgument, match=name):
         check_encoding(name)
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_settings_file_may_have_a_mark(tmp_path: Path, encoding: str) -> None:
-    file = tmp_path / "magnetar.toml"
-    file.write_bytes("größe = 1\r\n".encode(encoding))
-
-    assert read_text(file) == "größe = 1\r\n"

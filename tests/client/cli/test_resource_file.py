@@ -65,7 +65,7 @@ tenants:
         ("version: 1\nusers: [a]", 2, "must be a mapping"),
         ("version: 1\nusers:\n\ta:", 3, "not tabs"),
         ("version: 1\nusers: *\n", 2, "in quotes"),
-        ("```yaml\nversion: 1\n```", 1, "remove the lines"),
+        ("```yaml\nversion: 1\n```", 1, "quote text that begins with"),
         ("version: 1\n---\nversion: 1", 3, "second document"),
         ("version: 1\nusers: !!python/name:os.getcwd ''", 2, "tags"),
         ("version: 1\nusers: &a {b: *a}", 2, "unknown alias"),
@@ -91,11 +91,6 @@ def test_reading_ends_at_the_limit_of_values(monkeypatch: pytest.MonkeyPatch) ->
 
     assert not parse_file(at_the_limit).mistakes
     assert mistake == (4, "the file has over 7 keys and values; use one for each tenant")
-
-
-def test_a_pasted_no_break_space_is_named() -> None:
-    (mistake,) = parse_file("version:\xa01\nusers: {}".encode()).mistakes
-    assert "no-break space after the colon in line 1" in mistake.text
 
 
 @pytest.mark.skipif(not yaml.__with_libyaml__, reason="only libyaml refuses surrogates")

@@ -65,7 +65,7 @@ async def test_the_server_must_know_the_password_too(monkeypatch: pytest.MonkeyP
 
 def test_the_file_of_logins(tmp_path: Path) -> None:
     file = tmp_path / "logins"
-    file.write_text("# note\r\nnew: another: secret \r\n\r\nold:one secret", "utf-16")
+    file.write_text("# note\r\nnew: another: secret \r\n\r\nold:one secret", "utf-8-sig")
     assert read_logins(str(file)) == (NEW, OLD)
 
     for text in ("", "hunter2", "user:"):

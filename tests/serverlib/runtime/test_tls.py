@@ -150,9 +150,6 @@ def test_unusable_files_stop_the_start_with_advice(authority: Authority, tmp_pat
     [
         lambda pem: codecs.BOM_UTF8 + pem.replace(b"\n", b"\r\n"),
         lambda pem: "Bag Attributes: Zürich\n".encode() + pem.rstrip(),
-        lambda pem: pem.replace(b"\n", b"\r"),
-        lambda pem: f"Zürich\r\n{pem.decode()}".encode("utf-16"),
-        lambda pem: pem.decode().encode("utf-16-be"),
     ],
 )
 async def test_files_as_people_save_them(

@@ -6,10 +6,8 @@ import re
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import decoded
+from magnetar.runtime.small_files import text_of
 
-MAX_FILE_BYTES: Final = 1 << 20
 MAX_IMPORTS: Final = 100
 _IMPORT: Final = re.compile(
     r"""\bimport\s+(?:public\s+|weak\s+)?["']([^"'\n\0]{1,200}\.proto)["']"""
@@ -18,16 +16,7 @@ _IMPORT: Final = re.compile(
 
 def read_schema(file: Path) -> str:
     """Return a file's text. Raises InvalidArgument."""
-    try:
-        with file.open("rb") as opened:
-            content = opened.read(MAX_FILE_BYTES + 1)
-        if len(content) > MAX_FILE_BYTES:
-            raise InvalidArgument(f"{file} is too large for a schema definition")
-        return decoded(content)
-    except OSError as error:
-        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from error
-    except UnicodeDecodeError:
-        raise InvalidArgument(f"cannot read {file}: unknown encoding; save it as UTF-8") from None
+    return text_of(file, max_mib=1)
 
 
 def read_imports(file: Path, text: str) -> dict[str, str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from pathlib import Path
@@ -10,8 +9,8 @@ from typing import Final
 
 from magnetar.cli.from_kafka.comparison import Checkpoint, Compared
 from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import text_of
 
-MAX_SETTINGS_BYTES: Final = 1 << 20
 _FORMAT: Final = "magnetar-from-kafka-1"
 
 
@@ -19,17 +18,7 @@ def read_settings(file: Path | None) -> dict[str, str]:
     """Return the lines `NAME=VALUE` of a file. An error quotes none, because of the passwords."""
     if file is None:
         return {}
-    try:
-        with file.open("rb") as opened:
-            content = opened.read(MAX_SETTINGS_BYTES + 1)
-        if len(content) > MAX_SETTINGS_BYTES:
-            raise InvalidArgument(f"{file} has over 1 MiB; name a file of librdkafka's settings")
-        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-        text = content.decode("utf-16" if is_utf16 else "utf-8-sig")
-    except OSError as error:
-        raise InvalidArgument(f"cannot read {file}: {error.strerror}") from None
-    except UnicodeError:
-        raise InvalidArgument(f"cannot decode {file}; save it as UTF-8") from None
+    text = text_of(file, max_mib=1)
     settings = {}
     for number, line in enumerate(map(str.strip, re.split(r"\r\n?|\n", text)), start=1):
         if found := re.fullmatch(r"([\w.]+)\s*=\s*([^\0]*)", line):

@@ -1,14 +1,12 @@
 """Reads the lines of files and pipes as messages.
 
-Files from Windows may have CRLF line endings, a byte-order mark, or UTF-16 encoding. Their lines
-become plain UTF-8 messages. Other encodings cannot be detected reliably. A file in another encoding
-is therefore converted only if the user names the encoding.
+Lines may end with CRLF. A file is converted to UTF-8 only if a byte-order mark or the user names
+its encoding.
 """
 
 from __future__ import annotations
 
 import codecs
-import re
 import select
 import sys
 from collections.abc import Iterator
@@ -18,33 +16,18 @@ from pathlib import Path
 from typing import Final, cast
 
 from magnetar.errors import InvalidArgument
-from magnetar.runtime.small_files import MARKS, decoded, mark_of
 
 BLOCK_BYTES: Final = 1 << 16
 MAX_MARK_BYTES: Final = 4
-MAX_TEXT_FILE_BYTES: Final = 1 << 20
 
-_UNMARKED: Final = (
-    (re.compile(rb"(?:[\t\r\n -~\xa0-\xff]\0){2,}"), "utf-16-le"),
-    (re.compile(rb"(?:\0[\t\r\n -~\xa0-\xff]){2,}"), "utf-16-be"),
+_MARKS: Final = (
+    (codecs.BOM_UTF8, "utf-8"),
+    (codecs.BOM_UTF32_LE, "utf-32-le"),
+    (codecs.BOM_UTF32_BE, "utf-32-be"),
+    (codecs.BOM_UTF16_LE, "utf-16-le"),
+    (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-"""Patterns that recognize Latin text in UTF-16 without a byte-order mark."""
-
-
-def read_text(file: Path) -> str:
-    """Read a small text file, which is UTF-8 unless a byte-order mark says otherwise.
-
-    Raises OSError if the file cannot be read, and ValueError if it is too large or cannot be
-    decoded.
-    """
-    with file.open("rb") as source:
-        content = source.read(MAX_TEXT_FILE_BYTES + 1)
-    if len(content) > MAX_TEXT_FILE_BYTES:
-        raise ValueError(
-            f"the file is larger than the limit of {MAX_TEXT_FILE_BYTES >> 20} MiB; is it the"
-            " right file?"
-        )
-    return decoded(content)
+"""Byte-order marks and their encodings, in the order in which they must be tried."""
 
 
 def check_encoding(name: str) -> None:
@@ -141,7 +124,7 @@ def _blocks(source: BufferedReader) -> Iterator[bytes]:
     while (
         block
         and len(block) < MAX_MARK_BYTES
-        and any(mark.startswith(block) or block.startswith(mark) for mark, _ in MARKS)
+        and any(mark.startswith(block) or block.startswith(mark) for mark, _ in _MARKS)
     ):
         more = source.read1(BLOCK_BYTES)
         if not more:
@@ -154,11 +137,10 @@ def _blocks(source: BufferedReader) -> Iterator[bytes]:
 
 def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[bytes]:
     head = next(blocks, b"")
-    mark, marked = mark_of(head)
+    mark, marked = next((one for one in _MARKS if head.startswith(one[0])), (b"", ""))
     encoding = marked or encoding
     blocks = chain([head[len(mark) :]], blocks)
     if marked == "utf-8" or not encoding:
-        _refuse_unmarked(head, file)
         yield from blocks
         return
     decoder, lines = codecs.getincrementaldecoder(encoding)(), 0
@@ -173,13 +155,3 @@ def _in_utf8(blocks: Iterator[bytes], file: str, encoding: str) -> Iterator[byte
             ) from None
         lines += text.count("\n")
         yield text.encode()
-
-
-def _refuse_unmarked(head: bytes, file: str) -> None:
-    for looks, encoding in _UNMARKED:
-        if looks.fullmatch(head[:64]):
-            raise InvalidArgument(
-                f"cannot detect the encoding of {file} for certain: it looks like {encoding} but"
-                f" has no byte-order mark; add --encoding {encoding}, or --raw to send its bytes"
-                " unchanged"
-            )

@@ -15,8 +15,9 @@ from typing import Any, Final
 import typer
 
 from magnetar.cli.command_table import CommandTable
-from magnetar.cli.messaging.lines import read_text
 from magnetar.cli.parsing.words import canonical_spelling
+from magnetar.errors import InvalidArgument
+from magnetar.runtime.small_files import text_of
 from magnetar.setting import RawSetting
 
 _HEADER: Final = re.compile(r"\s*\[\s*([^\[\]]+?)\s*\]\s*(?:#.*)?$")
@@ -46,14 +47,16 @@ class SettingsFile:
 
         self._path = path
         try:
-            text = read_text(path)
+            text = text_of(path, max_mib=1)
             tables = tomllib.loads(text)
         except tomllib.TOMLDecodeError as error:
             raise typer.BadParameter(
                 f"cannot read {path}: {error}; check that strings and values with a unit are in"
                 ' quotes, as in "64 MiB"'
             ) from error
-        except (OSError, ValueError) as error:
+        except InvalidArgument as error:
+            raise typer.BadParameter(str(error)) from error
+        except ValueError as error:
             raise typer.BadParameter(f"cannot read {path}: {error}") from error
         self._lines = dict(_places(text))
         self._settings: dict[str, list[RawSetting]] = {}

@@ -14,7 +14,6 @@ import yaml
 from magnetar.abridge import quoted
 from magnetar.admin.resource_document import VERSION, Document, KeyPath, Null, Remark, well_formed
 from magnetar.cli.yaml_writing import quoting_dumper
-from magnetar.runtime.small_files import decoded
 
 MAX_FILE_BYTES: Final = 64 << 20
 MAX_VALUES: Final = 2_000_000
@@ -24,6 +23,12 @@ MAX_EXPANSION: Final = 100
 """How many times larger than the file its aliases may make a document."""
 _NO_VERSION: Final = f"the version is missing; begin with `version: {VERSION}`"
 _NULLS: Final = frozenset({"", "~", "null", "Null", "NULL"})
+_REMEDIES: Final = {
+    "cannot start any token": "indent with spaces, not tabs, or quote text that begins with @ or `",
+    "Unicode character escape": "write the character itself, not its escape",
+    "alias": "put a value that begins with * in quotes",
+}
+"""By the words in the parser's error."""
 
 
 class LineRemark(NamedTuple):
@@ -65,7 +70,7 @@ class ResourceFile:
 def parse_file(content: bytes) -> ResourceFile:
     mistakes: list[LineRemark] = []
     try:
-        root = _root_of(_text_of(content), mistakes)
+        root = _root_of(content, mistakes)
         version = root.children.get("version")
         if version is None or not isinstance(version.value, str):
             raise _Unreadable(root.line, _NO_VERSION)
@@ -82,25 +87,11 @@ def parse_file(content: bytes) -> ResourceFile:
     return file
 
 
-def _text_of(content: bytes) -> str:
+def _root_of(content: bytes, mistakes: list[LineRemark]) -> _Node:
     if len(content) > MAX_FILE_BYTES:
         raise _Unreadable(1, "the file has over 64 MiB; use one file for each tenant")
-    try:
-        text = decoded(content)
-    except UnicodeDecodeError as error:
-        line = content.count(b"\n", 0, error.start) + 1
-        raise _Unreadable(line, "unknown encoding; save the file as UTF-8") from None
-    if found := yaml.reader.Reader.NON_PRINTABLE.search(text):
-        raise _Unreadable(
-            text.count("\n", 0, found.start()) + 1,
-            f"invalid character {found[0]!a}; remove it, or save the file as UTF-8",
-        )
-    return text
-
-
-def _root_of(text: str, mistakes: list[LineRemark]) -> _Node:
-    events = yaml.parse(text, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
-    max_size = min(MAX_EXPANSION * len(text), 2 * MAX_FILE_BYTES)
+    events = yaml.parse(content, Loader=getattr(yaml, "CSafeLoader", yaml.SafeLoader))
+    max_size = min(MAX_EXPANSION * len(content), 2 * MAX_FILE_BYTES)
     builder = _Builder(events, mistakes, max_size=max_size)
     root = None
     try:
@@ -112,23 +103,17 @@ def _root_of(text: str, mistakes: list[LineRemark]) -> _Node:
                 if root is not None and node.value:
                     raise _Unreadable(node.line, "a second document begins; use one in each file")
                 root = root or node
+    except yaml.reader.ReaderError as error:
+        raise _Unreadable(
+            content.count(b"\n", 0, error.position) + 1,
+            f"invalid character: {error.reason}; remove it, or save the file as UTF-8",
+        ) from None
     except yaml.MarkedYAMLError as error:
-        line = error.problem_mark.line
         problem = f"invalid YAML: {error.problem}"
         if error.context_mark is not None:
             problem += f" {error.context} from line {error.context_mark.line + 1}"
-        if "\t" in "".join(text.splitlines()[line : line + 1]):
-            problem += "; indent with spaces, not tabs"
-        elif ":\xa0" in text:
-            number = text.count("\n", 0, text.index(":\xa0")) + 1
-            problem += f"; replace the no-break space after the colon in line {number}"
-        elif text.lstrip().startswith("```"):
-            problem += "; remove the lines with ```"
-        elif "Unicode character escape" in problem:  # JSON writes an emoji as two surrogates
-            problem += "; write the character itself, not its escape"
-        elif "alias" in problem:
-            problem += "; put a value that begins with * in quotes"
-        raise _Unreadable(line + 1, problem) from None
+        remedies = [remedy for words, remedy in _REMEDIES.items() if words in problem]
+        raise _Unreadable(error.problem_mark.line + 1, "; ".join([problem, *remedies])) from None
     return root or _Node(None, 1, {})
 
 

@@ -99,7 +99,7 @@ def test_a_saved_comparison_reads_only_what_is_new(tmp_path):
     assert (result.records, result.surplus, result.missing) == (7, 1, None)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_settings_are_read_and_errors_quote_no_password(tmp_path, encoding):
     file = tmp_path / "settings"
     file.write_text("# a login\r\n\r\n sasl.password = ü=#1 \r\n", encoding)

@@ -55,7 +55,7 @@ async def test_a_port_has_its_advertised_address_or_names_its_option() -> None:
 
 @extended
 async def test_the_addresses_work_from_where_the_browser_is(tmp_path: Path) -> None:
-    (tmp_path / "grpc").write_bytes("127.0.0.1:7000\r\n".encode("utf-16"))
+    (tmp_path / "grpc").write_bytes("127.0.0.1:7000\r\n".encode("utf-8-sig"))
     (tmp_path / "amqp").write_text("0.0.0.0:7001")
     (tmp_path / "mqtt").write_text("127.0.0.1:7002")
     (tmp_path / "pulsar").write_text("$(id):1")
