@@ -130,6 +130,15 @@ def text_of(count: int, unit: Unit) -> str:
     return f"{total // unit.words[word.lower()]}{word}"
 
 
+def size_text(size_bytes: float) -> str:
+    """Format a size for people, rounded, as in `183 B` or `1.5 MiB`."""
+    if size_bytes < 1024:
+        return f"{size_bytes:.0f} B"
+    from humanize import naturalsize
+
+    return naturalsize(size_bytes, binary=True)
+
+
 def _sum(text: str, words: Mapping[str, int]) -> int | None:
     """Add up parts such as `1h 30m`. Return None if the text has another form."""
     text = text.strip()

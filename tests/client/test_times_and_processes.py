@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -69,7 +68,6 @@ def test_statistics_name_the_process_and_host_of_a_client(url, monkeypatch, caps
             for key in "abcdefgh":
                 producer.send(b"", partition_key=key)
             stats = client.admin.topics.stats("t")
-            monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
             app(["admin", "topics", "stats", "t", "--url", url], standalone_mode=False)
 
     clients = [one.client for one in (*stats.producers, *stats.subscriptions[0].consumers)]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import fields, is_dataclass
 from datetime import UTC, datetime
@@ -13,11 +12,10 @@ import typer
 
 from magnetar.cli.formats import Format
 from magnetar.escapes import escaped, escaped_text
+from magnetar.quantity import size_text
 
 if TYPE_CHECKING:
     from magnetar.admin.topic_values import PeekedMessages, StoredMessage
-
-GAP = "  "
 
 
 def plain(value: Any) -> Any:
@@ -68,21 +66,22 @@ def table(rows: Iterable[Mapping[str, Any]], none: str) -> None:
     Numbers are right-aligned. If there are no rows, nothing is printed on stdout, and the `none`
     argument is printed on stderr as a notice.
     """
+    from tabulate import tabulate
+
     found = [{key: cell(value) for key, value in row.items()} for row in rows]
     if not found:
         typer.echo(none, err=True)
         return
     heads = [*found[0]]
-    numeric = [all(_is_number(row[head]) for row in found) for head in heads]
-    widths = [max(len(head), *(len(row[head]) for row in found)) for head in heads]
     lines = [[head.replace("_", " ").upper() for head in heads]]
     lines += [[row[head] for head in heads] for row in found]
-    for texts in lines:
-        cells = [
-            text.rjust(width) if right else text.ljust(width)
-            for text, width, right in zip(texts, widths, numeric, strict=True)
-        ]
-        typer.echo(GAP.join(cells).rstrip())
+    numeric = (all(_is_number(row[head]) for row in found) for head in heads)
+    sides = ["right" if is_numeric else "left" for is_numeric in numeric]
+    typer.echo(
+        tabulate(
+            lines, (), "plain", colalign=sides, disable_numparse=True, preserve_whitespace=True
+        )
+    )
 
 
 def record(values: Mapping[str, Any]) -> None:
@@ -91,7 +90,7 @@ def record(values: Mapping[str, Any]) -> None:
     width = max(map(len, shown), default=0)
     for key, text in shown.items():
         if text:
-            typer.echo(f"{key.ljust(width)}{GAP}{text}")
+            typer.echo(f"{key.ljust(width)}  {text}")
 
 
 def line(text: str) -> None:
@@ -123,8 +122,7 @@ def indented(content: str, indent: str) -> None:
 
 
 def shown_offset(message: StoredMessage) -> str:
-    """Return a message's offset on a terminal. Scripts parse the text without it, or use --json."""
-    return str(message.offset) if message.offset is not None and sys.stdout.isatty() else ""
+    return "" if message.offset is None else str(message.offset)
 
 
 def id_and_offset(message: StoredMessage) -> str:
@@ -139,6 +137,8 @@ def counted(count: int, noun: str) -> str:
 
 def cell(value: Any) -> str:
     """Format a value as one line of text."""
+    if type(value) in (str, int):  # most cells, for which `plain` would be slow
+        return escaped(str(value))
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):
@@ -170,13 +170,7 @@ def iso_time(time_ms: int) -> str:
 
 def size(size_bytes: int) -> str:
     """Format a size in a suitable unit, or return "" if it is negative (unknown)."""
-    if size_bytes < 0:
-        return ""
-    number, units = float(size_bytes), ["B", "KiB", "MiB", "GiB", "TiB", "PiB"]
-    while number >= 1024 and len(units) > 1:
-        number /= 1024
-        units.pop(0)
-    return f"{number:.0f} {units[0]}" if units[0] == "B" else f"{number:.1f} {units[0]}"
+    return "" if size_bytes < 0 else size_text(size_bytes)
 
 
 def rate(messages: float, size_bytes: float) -> str:

@@ -11,7 +11,7 @@ from typer.testing import CliRunner, Result
 from magnetar.cli.app import app
 from magnetar.cli.connected import now_ms
 from magnetar.cli.messaging import load
-from magnetar.cli.printing import iso_time, when
+from magnetar.cli.printing import iso_time, table, when
 from magnetar.errors import InvalidArgument, ResourceExists
 from magnetar.sync import THREAD, Client
 from tests.client.cli.admin_shell import Shell, shell
@@ -153,3 +153,19 @@ def test_perf_deletes_only_a_topic_that_it_created(orders: str, shell: Shell) ->
     with pytest.raises(ResourceExists, match="--temporary"):
         perf(orders, topic="orders", temporary=True)
     assert shell.json("topics list") == before
+
+
+def test_a_table_aligns_wide_characters_and_keeps_text_as_it_is(capsys) -> None:
+    table(
+        [
+            {"name": "注文", "count": "007", "note": " 1e5"},
+            {"name": "e\u0301", "count": 1234.0, "note": "\x1b[2J"},
+        ],
+        "",
+    )
+
+    assert capsys.readouterr().out.splitlines() == [
+        "NAME    COUNT  NOTE",
+        "注文      007   1e5",
+        "e\u0301     1,234.0  \\x1b[2J",
+    ]

@@ -67,17 +67,18 @@ def test_commands_take_and_show_offsets(orders, shell, url) -> None:
     assert MessageId.parse(shell.text("messages last-id orders"))
 
 
-def test_a_terminal_shows_the_offsets(orders, url, capsys, monkeypatch) -> None:
-    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+def test_tables_show_the_offsets(orders, url, capsys, monkeypatch) -> None:
     for line, shown in {
         "admin messages get orders offset:0": r"offset +0\n",
-        "admin messages last-id orders": r" offset:9\n",
         "trace orders offset:6": r"offset +6\n",
         "dlq list orders -s billing": r"OFFSET",
         "dlq peek orders -s billing": r" offset:0 ",
     }.items():
         app([*line.split(), "--url", url], standalone_mode=False)
         assert re.search(shown, capsys.readouterr().out), line
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    app(["admin", "messages", "last-id", "orders", "--url", url], standalone_mode=False)
+    assert capsys.readouterr().out.endswith(" offset:9\n")
 
 
 def test_a_seek_says_how_many_messages_it_skips_or_repeats(orders, shell) -> None:

@@ -12,6 +12,7 @@ from broker.protocols.http.console import formats
 from broker.service.monitoring.history import INTERVAL_MS, BrokerSample
 from ledger.distribution import write_set
 from magnetar.ids import EntryId
+from magnetar.quantity import size_text
 from metadata.ledgers import Fragment, LedgerMetadata
 from serverlib.histogram import quantiles_ms
 
@@ -130,7 +131,7 @@ def charts_of(samples: Sequence[BrokerSample], start_ms: int, end_ms: int) -> li
         )._replace(period=f"percentiles over {INTERVAL_MS / 1000:g} s"),
         plot.chart("Backlog", {"messages": lambda sample: sample.backlog_messages}),
         plot.chart(
-            "Storage", {"stored": lambda sample: sample.storage_bytes}, formats.size, unit=1024
+            "Storage", {"stored": lambda sample: sample.storage_bytes}, size_text, unit=1024
         ),
     ]
 

@@ -25,6 +25,7 @@ from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Subject
 from magnetar.dead_letter import REDRIVE
 from magnetar.escapes import escaped, escaped_text
+from magnetar.quantity import size_text
 
 MAX_VALUE_CHARACTERS: Final = 120
 MAX_TEXT_CHARACTERS: Final = 2_000
@@ -76,7 +77,7 @@ class Templates:
         )
         environment.filters.update(
             number=formats.number,
-            size=formats.size,
+            size=size_text,
             time=formats.time,
             duration=duration,
             counted=counted,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING
 
 from magnetar.admin.connection_values import ClientInfo, ConnectionList
@@ -24,11 +23,11 @@ def client_columns(client: ClientInfo | None) -> dict[str, str]:
 
 
 def producers_by_client(stats: TopicStats) -> list[tuple[ProducerStats, dict[str, int]]]:
-    """Return the producers, each with a column for its partition if that is shown.
+    """Return the producers, each with a column for its partition if the topic has any.
 
-    A producer has a row in each partition. On a terminal, the rows of one process stay together.
+    A producer has a row in each partition. The rows of one process stay together.
     """
-    if not (stats.partitions and sys.stdout.isatty()):
+    if not stats.partitions:
         return [(producer, {}) for producer in stats.producers]
     rows = [
         (producer, {"partition": number})

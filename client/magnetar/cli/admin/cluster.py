@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -12,7 +11,6 @@ from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl
 from magnetar.cli.parsing.units import in_unit
 from magnetar.cli.printing import dump, plain, size, table
-from magnetar.escapes import escaped
 
 if TYPE_CHECKING:
     from magnetar.admin.values import BookieInfo
@@ -97,18 +95,11 @@ def resume(
 @bookies.command("list")
 @with_json_switch
 def list_bookies(
-    usage: Annotated[
-        bool | None,
-        typer.Option(
-            help="Add ledgers, space and last address. Default: on a terminal, and with --json."
-        ),
-    ] = None,
+    usage: Annotated[bool, typer.Option(help="Show ledgers, space and last address.")] = True,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """List all bookies, up or down, with their ledgers and space."""
-    if usage is None:  # scripts rely on the rack as the last column
-        usage = output.structured or sys.stdout.isatty()
     with administration(url) as admin:
         found = admin.bookies.list(with_usage=usage)
     if output.structured:
@@ -116,9 +107,6 @@ def list_bookies(
         return
     rows = [_bookie_row(bookie) | (_usage_cells(bookie) if usage else {}) for bookie in found]
     table(rows, "no bookies")
-    for bookie in found:
-        if not usage and bookie.last_address and not bookie.address:
-            typer.echo(escaped(f"{bookie.bookie_id} was last at {bookie.last_address}"), err=True)
 
 
 def _bookie_row(bookie: BookieInfo) -> dict[str, object]:

@@ -24,7 +24,7 @@ from magnetar.cli.admin.discards import (
     count,
     report_deletion,
 )
-from magnetar.cli.admin.lag_columns import lag_columns, on_terminal
+from magnetar.cli.admin.lag_columns import lag_columns
 from magnetar.cli.admin.messages import show
 from magnetar.cli.admin.paging import Limit, Offset, Search, Sort, note_on
 from magnetar.cli.admin.seeking import Seek
@@ -157,9 +157,9 @@ def backlogs(
 ) -> None:
     """List the backlogs of all topics, largest first.
 
-    With --all or on a terminal, each has its age, the rates of the last minute, and the time until
-    it is gone at these rates. No topic is loaded for this. Sort by topic, subscription, backlog,
-    consumers, age, published, acknowledged, failed or drain.
+    Each has its age, the rates of the last minute, and the time until it is gone at these rates.
+    No topic is loaded for this. Sort by topic, subscription, backlog, consumers, age, published,
+    acknowledged, failed or drain.
     """
     from magnetar.admin.pages import PageRequest
 
@@ -179,7 +179,7 @@ def backlogs(
             "unacknowledged": row.unacknowledged_messages,
             "consumers": row.consumers,
             "member": row.member,
-            **(lag_columns if include_all else on_terminal)(row.lag),
+            **lag_columns(row.lag),
             **({"kind": "queue" if row.queue else row.kind} if include_all else {}),
         }
         for row in found.subscriptions

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import typer
 
 from magnetar.cli.admin.clients import client_columns, print_publishers, producers_by_client
-from magnetar.cli.admin.lag_columns import note_lag, on_terminal
+from magnetar.cli.admin.lag_columns import lag_columns
 from magnetar.cli.printing import counted, line, rate, record, size, table, when
 
 if TYPE_CHECKING:
@@ -61,8 +61,6 @@ def report(stats: TopicStats) -> None:
     if rows:
         _title("subscriptions")
         table(map(_backlog_row, rows), "")
-        for row in rows:
-            note_lag(row.name, row.lag)
         for one in stats.subscriptions:
             for reason in one.blocked:
                 line(f"{one.name} is blocked: {reason.text}")
@@ -185,7 +183,7 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "unacknowledged": stats.unacknowledged_messages,
             "to be redelivered": stats.redelivering_messages,
             "out": _traffic(stats.outgoing),
-            **on_terminal(stats.lag),
+            **lag_columns(stats.lag),
             "delayed": stats.delayed_messages or "",
             "set aside": stats.set_aside_messages or "",
             "held keys": stats.held_keys or "",
@@ -198,7 +196,6 @@ def report_subscription(stats: SubscriptionStats) -> None:
             "dead letters to": stats.dead_letter_topic if stats.max_deliveries else "",
         }
     )
-    note_lag(stats.name, stats.lag)
     for reason in stats.blocked:
         line(f"blocked: {reason.text}")
     if stats.consumers:
@@ -355,9 +352,9 @@ def _holder(held: Holder) -> str:
 def _backlog_row(row: BacklogRow) -> dict[str, object]:
     known = {"name": row.name, "type": row.type, "consumers": row.consumers}
     if row.subscription is not None:
-        return _subscription(row.subscription) | known | on_terminal(row.lag)
+        return _subscription(row.subscription) | known | lag_columns(row.lag)
     unknown = dict.fromkeys(("unacknowledged", "out", "blocked"), "")
-    return {**known, "backlog": row.backlog_messages, **unknown, **on_terminal(row.lag)}
+    return {**known, "backlog": row.backlog_messages, **unknown, **lag_columns(row.lag)}
 
 
 def _subscription(one: SubscriptionStats) -> dict[str, object]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from shlex import join
@@ -85,7 +84,7 @@ def list_(
         rows.append(
             {
                 "message_id": str(message.message_id),
-                **({"offset": message.offset} if output.structured or sys.stdout.isatty() else {}),
+                "offset": message.offset,
                 "topic": letter.topic if letter else "",
                 "subscription": letter.subscription if letter else "",
                 "attempts": letter.attempts if letter else 0,

@@ -61,7 +61,7 @@ async def test_a_bookie_that_fails_starts_a_fragment_and_keeps_its_address():
         assert (bookie.address, bookie.last_address, bookie.free_bytes) == ("", address, None)
         assert bookie.ledgers
         assert f"{lost} (down)" in await run("admin topics placement t")
-        assert address in await run("admin bookies list --usage")
+        assert address in await run("admin bookies list")
         assert address in await run("doctor")
 
         rest = Rest(node, http)

@@ -6,13 +6,13 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from broker.access.rules import PROTECTED_POLICIES, SET_LIMITS, Resource
-from broker.protocols.http.console import formats
 from broker.protocols.http.console.page import Action, Call, Done, Page, Question, Values, url
 from broker.service.administration import operations as ops
 from broker.service.administration.resources import policy_plans
 from broker.service.doctor.findings import counted
 from magnetar.admin.policy_text import format_policy_value
 from magnetar.admin.values import EffectivePolicy, PolicyValue
+from magnetar.quantity import size_text
 from magnetar.topic import TopicName
 from tenants.discarding import discard_reasons
 from tenants.errors import PolicyError
@@ -139,7 +139,7 @@ async def _ask_if_destructive(call: Call) -> Question | None:
         stored = counted(stats.messages, "stored message")
         text = f"Up to {stored} can be deleted at once, but none that a subscription still needs."
     else:
-        stored = formats.size(sum(one.storage_bytes for one in topics))
+        stored = size_text(sum(one.storage_bytes for one in topics))
         text = (
             f"Up to {stored} of messages in {counted(len(topics), 'topic')} can be deleted at once,"
             " but none that a subscription still needs."

@@ -8,13 +8,13 @@ from typing import Final
 
 from broker.api.internal_topics import QUEUE_SUBSCRIPTION
 from broker.features.groups.feature import GROUP
-from broker.protocols.http.console import formats
 from broker.protocols.http.console.charts import MINUTES, Plot
 from broker.protocols.http.console.page import Call, Values
 from broker.service.monitoring.topic_history import WHOLE_TOPIC, SeriesKey
 from broker.service.monitoring.topic_samples import TopicSample
 from broker.topic.retention.holds import SUBSCRIPTION
 from magnetar.admin.group_values import GroupDetails
+from magnetar.quantity import size_text
 
 _Measures = Mapping[str, Callable[[TopicSample], float]]
 _consumed = attrgetter("consumed_per_second")
@@ -28,7 +28,7 @@ async def of_topic(call: Call) -> Values:
     plot, values = await _with_rates(call, [call.topic], WHOLE_TOPIC, {"delivered": _consumed})
     values["charts"] += [
         plot.chart("Backlog", {"messages": lambda sample: sample.backlog}),
-        plot.chart("Storage", {"stored": lambda sample: sample.held}, formats.size, unit=1024),
+        plot.chart("Storage", {"stored": lambda sample: sample.held}, size_text, unit=1024),
     ]
     return values
 
