@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 
-from magnetar.entry import Formats
 from magnetar.runtime.clock import Clock
 
 FIRST_LEVEL: Final = 1
@@ -209,13 +208,6 @@ def common_level(processes: Iterable[HasLevel]) -> int:
     The result is never below MINIMUM, even if `processes` is empty or has an older process.
     """
     return max(MINIMUM, min((process.level for process in processes), default=MINIMUM))
-
-
-def entry_formats(level: int) -> int:
-    """Return the `Formats` bits of the batches that a cluster stores at this level."""
-    if level >= KAFKA_DATA:
-        return Formats.ALL
-    return Formats.EXTENDED | Formats.PULSAR if level >= EXTENDED_ENTRIES else 0
 
 
 class SteadyLevel:

@@ -329,12 +329,6 @@ def is_denial(setting: Stamped) -> bool:
     return setting.key.startswith(_ACL) and '"deny"' in setting.value.lower()
 
 
-def drops_acls(sent: Iterable[Stamped], returned: Iterable[Stamped]) -> bool:
-    """Return whether a peer's response shows that its release does not know the sent ACLs."""
-    in_force = {one.key for one in sent if one.key.startswith(_ACL) and one.value != "false"}
-    return any(one.value == "null" and one.key in in_force for one in returned)
-
-
 def _stamped(
     record: Mapping[str, Any], changes: Mapping[str, object], own_name: str, now_ms: int
 ) -> dict[str, Stamped]:

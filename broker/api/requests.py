@@ -606,8 +606,6 @@ class OpenConsumer:
     """The time at which the consumer's pattern subscription began. 0 if it uses no pattern."""
     layout_epoch: int = 0
     """The layout epoch that a reconnecting reader of a whole topic has been reading."""
-    entry_formats: int = 0
-    """The `Formats` bits of the batches that the client can read. The broker converts others."""
     schema: SchemaInfo | None = None
     """If set, a new consumer is refused unless this schema can read the topic's messages."""
     whole_entries: bool = False

@@ -80,12 +80,12 @@ class Digests(NamedTuple):
     def total(self) -> int:
         return reduce(xor, self.buckets)
 
-    def names_that_differ(self, other: Digests | None, offers: Offers) -> set[str]:
-        """Return the names whose bucket has another digest in `other`, or all if it is None."""
+    def names_that_differ(self, other: Digests, offers: Offers) -> set[str]:
+        """Return the names whose bucket has another digest in `other`."""
         return {
             name
             for name, offer in offers.items()
-            if other is None or self.buckets[offer.bucket] != other.buckets[offer.bucket]
+            if self.buckets[offer.bucket] != other.buckets[offer.bucket]
         }
 
 

@@ -14,14 +14,14 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from broker.peers.offers import BUCKETS, Digests, OfferReader, Offers, namespace_of, tenant_of
+from broker.peers.offers import Digests, OfferReader, Offers, namespace_of, tenant_of
 from broker.peers.settings_calls import SettingsCalls
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
 INTERVAL_S: Final = 1.0
-"""The pause after a failure, and between the repetitions for a peer that has no digests."""
+"""The pause after a failure."""
 COMPARISON_INTERVAL_S: Final = 5.0
 PAUSE_FACTOR: Final = 5
 MAX_PAUSE_S: Final = 5.0
@@ -31,7 +31,6 @@ REPEATED_PER_ROUND: Final = 32
 
 Some differences last, such as the policies of a topic that only one cluster has deleted.
 """
-_UNKNOWN: Final = Digests((-1,) * BUCKETS)
 
 _log = logging.getLogger(__name__)
 
@@ -51,7 +50,7 @@ class Rounds:
         self._changed: set[str] = set()
         self._differing: set[str] = set()
         self._refused: set[str] = set()
-        self._compared: tuple[Digests, Digests | None] | None = None
+        self._compared: tuple[Digests, Digests] | None = None
         """Our digests and the peer's in the last comparison."""
         self._last_repeated = ""
 
@@ -127,20 +126,19 @@ class Rounds:
             if tenant_of(name) not in self._refused
         }
         ours = Digests.of(offers)
-        theirs = (await self._calls.exchange({}, digests=ours)).digests
+        theirs = (await self._calls.exchange({}, digests=ours)).digests or ours
         differing = ours.names_that_differ(theirs, offers)
         new = differing
         if self._compared is not None:
             ours_before, theirs_before = self._compared
-            moved = (theirs or _UNKNOWN).names_that_differ(theirs_before or _UNKNOWN, offers)
-            if theirs is not None:
-                moved |= ours.names_that_differ(ours_before, offers)
+            moved = theirs.names_that_differ(theirs_before, offers)
+            moved |= ours.names_that_differ(ours_before, offers)
             new = differing & moved
         self._compared = ours, theirs
         due = new | self._next_repeated((differing - new) | self._refused)
         self._differing.update((due & self._offers.keys()) - self._changed)
         await self._send(self._differing)
-        await self._clock.sleep(INTERVAL_S if theirs is None else COMPARISON_INTERVAL_S)
+        await self._clock.sleep(COMPARISON_INTERVAL_S)
 
     def _is_skipped(self, name: str) -> bool:
         """Return whether the name is in a refused tenant, of which only the tenant is sent."""

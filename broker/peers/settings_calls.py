@@ -1,12 +1,10 @@
 """Sends settings to one peer cluster in batches, and merges its replies.
 
 A batch is one call, but a namespace with too many grants and ACLs for one is sent in parts.
-A peer of release 0.5 or older gets a call for each name, many at a time.
 """
 
 from __future__ import annotations
 
-import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable
 from contextlib import suppress
@@ -31,14 +29,13 @@ from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
     NotFound,
-    NotSupported,
     ResourceExists,
     Unauthorized,
 )
 from magnetar.runtime.clock import Clock
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_exception
-from tenants.shared_settings import POLICY, SharedSettings, Stamped, drops_acls, is_denial
+from tenants.shared_settings import POLICY, SharedSettings, Stamped, is_denial
 
 MIN_BATCH_BYTES: Final = 8 << 10
 FIRST_BATCH_BYTES: Final = 32 << 10
@@ -46,8 +43,6 @@ MAX_BATCH_BYTES: Final = 512 << 10
 BATCH_S: Final = 1.0
 """Batches double while a full one takes less, and halve when one takes more than twice as long."""
 NAMES_AT_ONCE: Final = 32
-OLDER_PEER_S: Final = 30.0
-"""For how long a peer that lacks the call for batches is not asked again."""
 
 
 @dataclass(slots=True)
@@ -56,7 +51,7 @@ class Exchanged:
 
     refused: dict[str, MagnetarError] = field(default_factory=dict)
     digests: Digests | None = None
-    """The peer's digests, or None if they were not asked for or its release has none."""
+    """The peer's digests, or None if they were not asked for."""
 
 
 class SettingsCalls:
@@ -76,9 +71,6 @@ class SettingsCalls:
         self._settings = settings
         self._clock = clock
         self._batch_bytes = FIRST_BATCH_BYTES
-        self._older_until_s = -math.inf
-        self.without_acls: set[str] = set()
-        """The namespaces whose ACLs the peer has ignored in their last exchange."""
 
     def next_batch(
         self, offers: Offers, due: Collection[str], also_due: Container[str] = ()
@@ -109,16 +101,6 @@ class SettingsCalls:
 
         With `digests`, the peer compares them with its own, of all names or of one `namespace`.
         """
-        if self._clock.monotonic_s() >= self._older_until_s:
-            try:
-                return await self._in_batch_calls(batch, digests, namespace)
-            except NotSupported:
-                self._older_until_s = self._clock.monotonic_s() + OLDER_PEER_S
-        return await self._one_by_one(batch)
-
-    async def _in_batch_calls(
-        self, batch: Offers, digests: Digests | None, namespace: str
-    ) -> Exchanged:
         rest = dict(batch)
         refused: dict[str, MagnetarError] = {}
         for name, offer in batch.items():
@@ -224,9 +206,6 @@ class SettingsCalls:
     async def _merge(self, batch: Offers, name: str, theirs: Iterable[Stamped]) -> None:
         ours = batch[name].settings
         changes = set(theirs).difference(ours)
-        self.without_acls.discard(name)
-        if drops_acls(ours, changes):
-            self.without_acls.add(name)
         if changes:
             is_whole = "/" in name and not is_for_single_topics(name, ours, self.peer)
             with suppress(NotFound):  # deleted meanwhile

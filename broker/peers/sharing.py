@@ -125,7 +125,7 @@ class Sharing:
         result = await calls.exchange(own, digests=digests, namespace=name)
         refused = result.refused
         due = set()
-        if digests is not None and tenant not in refused:
+        if digests is not None and result.digests is not None and tenant not in refused:
             due = digests.names_that_differ(result.digests, offers) - own.keys()
         while due:
             batch = calls.next_batch(offers, due)
@@ -148,10 +148,6 @@ class Sharing:
         key = f"{peer} {topic.tenant}/{topic.namespace}"
         if not peer_has_it or key not in self._joined:  # it may have been rebuilt since it joined
             await self._joining.join(key, share)
-
-    def ignores_acls(self, peer: str, namespace: str) -> bool:
-        """Return whether the last exchange showed that a peer ignores the namespace's ACLs."""
-        return namespace in self._calls_to(peer).without_acls
 
     def _calls_to(self, peer: str) -> SettingsCalls:
         if peer not in self._calls:

@@ -21,7 +21,6 @@ from broker.api.request_limits import check_consumer_name
 from broker.api.requests import (
     SHARED_ACCESS,
     Access,
-    HoldFailedKeys,
     Joining,
     LookupResult,
     NotPermitted,
@@ -43,7 +42,6 @@ from broker.cluster.ownership.topic_scanner import Visit
 from broker.features.groups.offsets_topic import is_offsets_producer
 from broker.peers.sharing import Sharing
 from broker.schemas.confluent.subjects import SubjectContext
-from broker.selector import MessageFilter
 from broker.service.context import BrokerContext
 from broker.service.group_requests import with_group_order, with_group_start
 from broker.service.parts import BrokerParts
@@ -58,7 +56,6 @@ from broker.topic.topic import Topic
 from magnetar.errors import (
     InvalidArgument,
     NotOwner,
-    NotSupported,
     SubscriptionNotFound,
     TopicNotFound,
     Unauthorized,
@@ -68,7 +65,6 @@ from magnetar.schema_info import SchemaInfo, SchemaVersion
 from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import HTTP, ROCKETMQ, broker_at
-from metadata.levels import EXTENDED_FILTERS, FIFO_SUBSCRIPTIONS, GROUP_POLICIES
 from metadata.store import Cancel, SessionState
 
 Result = TypeVar("Result")
@@ -324,18 +320,6 @@ class Broker:
         """Return a version of a topic's schema, by default the latest. Raises ResourceNotFound."""
         return await self.schemas.get(await self._authorize(principal, GET_SCHEMA, topic), version)
 
-    def check_fifo_is_supported(self) -> None:
-        if self.format_level() < FIFO_SUBSCRIPTIONS:
-            raise NotSupported("FIFO delivery needs this release on all servers; upgrade them")
-
-    def check_filter_is_supported(self, wanted: MessageFilter | None) -> None:
-        """Raise NotSupported if a broker of the cluster could not parse the stored filter."""
-        if wanted is not None and wanted.is_extended and self.format_level() < EXTENDED_FILTERS:
-            raise NotSupported(
-                f"the {wanted} has syntax that needs this release on all servers; upgrade them, or"
-                " write it with LIKE and without comments"
-            )
-
     async def open_consumer(
         self,
         principal: Principal,
@@ -375,11 +359,10 @@ class Broker:
         existing = opened.subscription_named(opening.subscription, opening.consumer_name)
         if request.subscribe_only and existing is not None and request.group_filters is None:
             return PullResult(None, [], False)
-        has_policies = opening.is_group_member and self.format_level() >= GROUP_POLICIES
-        if has_policies:
+        if opening.is_group_member:
             opening = with_group_start(opening, opened.policies)
         opening = await self.topic_subscriptions.admit(opened, opening)
-        if has_policies:  # each partition switches by itself
+        if opening.is_group_member:  # each partition switches by itself
             opening = with_group_order(opening, opened.policies)
         if use.error is not None:
             raise use.error
@@ -517,10 +500,6 @@ class Broker:
         """
         name = await self._authorize(principal, CONSUME, request.topic, request.subscription)
         check_consumer_name(request.consumer_name)
-        if request.hold_failed_keys is HoldFailedKeys.FIFO:
-            self.check_fifo_is_supported()
-        if request.subscription:
-            self.check_filter_is_supported(request.filter)
         if request.schema is not None and request.joining is Joining.NEW:
             await self.schemas.check_reader(name, request.schema)
         if request.dead_letter_topic:

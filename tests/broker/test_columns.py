@@ -19,7 +19,6 @@ from magnetar.entry import (
     Columns,
     EntryView,
     Flag,
-    Formats,
     Provenance,
     encode_batch,
     encode_provenance,
@@ -89,9 +88,7 @@ async def selected() -> Message:
 async def filtered() -> Message:
     async with world() as made:
         node = await made.broker()
-        subscriber = await Subscriber.open(
-            node, filter=parse_filter("green", ""), entry_formats=Formats.ALL
-        )
+        subscriber = await Subscriber.open(node, filter=parse_filter("green", ""))
         await publish(node)
         await subscriber.receive(1)
         [delivery] = subscriber.deliveries

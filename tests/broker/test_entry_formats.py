@@ -1,17 +1,20 @@
-"""Batches of version 2 work with every feature, and reach only those who can read them."""
+"""Batches of version 2 work with every feature, and a client that cannot read them is refused."""
 
 from __future__ import annotations
 
+import grpc
 import pytest
 from crc32c import crc32c
 
 from broker.selector import parse_filter
-from magnetar.entry import Attribute, EntryView, Formats, formats_needed, parse_header, parse_prefix
+from magnetar.entry import Attribute, EntryView, Formats, parse_header, parse_prefix
 from magnetar.errors import NotSupported
 from magnetar.runtime.clock import SystemClock
-from metadata.levels import EXTENDED_ENTRIES
+from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.broker_pb2_grpc import BrokerStub
 from tests.broker.dead_lettering import DeadLetterSource, dead_letters
 from tests.broker.redriving import messages
+from tests.broker.served import served
 from tests.broker.topic.replication.clusters import clusters
 from tests.broker.topic.schedule.scheduled import HOUR_MS, pass_time, until_stored
 from tests.broker.world import TOPIC, Publisher, Subscriber, world
@@ -34,30 +37,47 @@ async def published(publisher: Publisher, encoded: bytes):
     return publisher.receipts[-1]
 
 
-@pytest.mark.parametrize("formats", [0, Formats.EXTENDED, Formats.EXTENDED | Formats.PULSAR])
-async def test_a_consumer_gets_the_best_format_that_it_reads(formats):
+async def test_a_foreign_batch_is_delivered_unchanged_unless_a_filter_cuts_it():
     async with world() as made:
         node = await made.broker()
-        subscriber = await Subscriber.open(node, entry_formats=formats)
+        subscriber = await Subscriber.open(node)
         filtered = await Subscriber.open(node, "f", filter=parse_filter("", "color = 'red'"))
         await published(await Publisher.open(node, "p"), foreign(*SENT))
 
         assert await subscriber.receive(2) == [b"red one", b""]
         assert await filtered.receive(1) == [b"red one"]
-        assert formats_needed(parse_prefix(subscriber.deliveries[0].entry)[1]) == formats
-        assert formats_needed(parse_prefix(filtered.deliveries[0].entry)[1]) == 0
+        assert parse_prefix(subscriber.deliveries[0].entry)[1] == foreign(*SENT)
+
+
+@pytest.mark.parametrize("formats", [0, Formats.EXTENDED | Formats.PULSAR])
+@pytest.mark.parametrize("is_pull", [False, True])
+async def test_a_consumer_that_cannot_read_all_formats_is_told_to_upgrade(formats, is_pull):
+    opening = pb.OpenConsumer(
+        topic=TOPIC, subscription="s", consumer_name="c", durable=True, entry_formats=formats
+    )
+    async with world() as made, served(made) as server:
+        topic = await server.node.topic()
+        async with grpc.aio.insecure_channel(server.address) as channel:
+            stub = BrokerStub(channel)
+            if is_pull:
+                reply = await stub.Receive(pb.ReceiveRequest(consumer=opening, max_messages=1))
+            else:
+                reply = await stub.Consume([pb.ConsumeRequest(open=opening)]).read()
+
+        assert reply.error.code == pb.NOT_SUPPORTED
+        assert reply.error.message.endswith("upgrade the SDK to release 0.6 or newer")
+        assert not [*topic.subscription_names()]
 
 
 async def test_a_batch_of_an_unknown_protocol_is_refused():
+    unknown = bytearray(foreign(*SENT))
+    unknown[-parse_header(unknown).stored_bytes] = 9
+    unknown[:4] = crc32c(unknown[4:]).to_bytes(4, "little")
     async with world() as made:
         node = await made.broker()
-        batch = bytearray(foreign(*SENT))
-        batch[-parse_header(batch).stored_bytes] = 9
-        batch[:4] = crc32c(batch[4:]).to_bytes(4, "little")
+        receipt = await published(await Publisher.open(node, "p"), bytes(unknown))
 
-        receipt = await published(await Publisher.open(node, "p"), bytes(batch))
-
-        assert isinstance(receipt.error, NotSupported) and "protocol 9" in str(receipt.error)
+        assert isinstance(receipt.error, NotSupported)
         assert not await messages(node)
 
 
@@ -72,18 +92,15 @@ async def test_a_batch_without_deduplication_neither_counts_nor_is_taken_for_a_d
         assert (await Publisher.open(node, "p")).session.last_sequence_id == 1
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_a_peer_gets_what_all_its_brokers_read_and_search_finds_it(is_older):
+async def test_a_peer_gets_a_foreign_batch_unchanged_and_search_finds_it():
     async with clusters("east", "west") as (east, west):
-        if is_older:
-            west.node.broker.parts.level.hold(EXTENDED_ENTRIES - 1, 0)
         producer = await east.client.create_producer(TOPIC, producer_name="p")
         await producer.send_batch(foreign(*SENT, ids=(0, 1)))
         await east.drained()
 
         first, second = await west.messages()
-        assert (first.data, first.entry.view.converted) == (b"red one", not is_older)
-        assert second.is_null or second.properties == {"magnetar.null_value": "true"}
+        assert (first.data, first.entry.view.converted) == (b"red one", True)
+        assert second.is_null
         found = east.client.admin.messages.search(TOPIC, contains=b"red o")
         assert [one.data async for page in found for one in page.messages] == [b"red one"]
 

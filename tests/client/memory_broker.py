@@ -10,16 +10,21 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, field
+from random import Random
 
 import grpc
 
+from broker.protocols.rpc.multiplex_call import MultiplexCall
+from broker.protocols.rpc.stream_writer import Context
 from magnetar.entry import EntryView, Flag, check
 from magnetar.errors import ConsumerBusy, InvalidFrame, NotSupported
+from magnetar.runtime.clock import SystemClock
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.frames import decode_batches
 from magnetar.wire.options import SERVER_OPTIONS
+from magnetar.wire.releases import REQUIRED_FEATURES
 from tests.client.memory_subscription import (
     LEDGER_ID,
     LinkDropped,
@@ -163,10 +168,15 @@ class MemoryBroker:
                     "magnetar.v1.Broker",
                     {
                         "Hello": grpc.unary_unary_rpc_method_handler(self.hello),
-                        "Lookup": grpc.unary_unary_rpc_method_handler(self.look_up),
+                        "LookupTopics": grpc.unary_stream_rpc_method_handler(self.look_up_topics),
+                        "Multiplex": grpc.stream_stream_rpc_method_handler(self.multiplex),
                         "Produce": grpc.stream_stream_rpc_method_handler(self.produce),
                         "Consume": grpc.stream_stream_rpc_method_handler(self.consume),
                     },
+                ),
+                grpc.method_handlers_generic_handler(
+                    "magnetar.v1.Admin",
+                    {"ListSchemas": grpc.unary_unary_rpc_method_handler(self.list_schemas)},
                 ),
             )
         )
@@ -189,39 +199,51 @@ class MemoryBroker:
             session.out.put_nowait(None)
 
     async def hello(self, _request: bytes, _context: object) -> bytes:
-        return pb.HelloReply(protocol_version=1, broker_id="b").SerializeToString()
+        return pb.HelloReply(
+            protocol_version=1, broker_id="b", features=REQUIRED_FEATURES
+        ).SerializeToString()
 
-    async def look_up(self, request: bytes, _context: object) -> bytes:
-        lookup = pb.LookupRequest.FromString(request)
+    async def list_schemas(self, _request: bytes, _context: object) -> bytes:
+        return b""
+
+    async def multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        handlers = {"Produce": self.produce, "Consume": self.consume}
+        await MultiplexCall(handlers, context, SystemClock(), Random(0)).run(frames)
+
+    async def look_up_topics(self, request: bytes, context: Context) -> None:
+        replies = map(self.look_up, pb.LookupTopicsRequest.FromString(request).lookups)
+        await context.write(
+            pb.LookupTopicsReply(replies=dict(enumerate(replies))).SerializeToString()
+        )
+
+    def look_up(self, lookup: pb.LookupRequest) -> pb.LookupReply:
         cluster = self.cluster
         if lookup.unreachable_address:
             cluster.reported_unreachable.append(lookup.unreachable_address)
             if not cluster.relay_only and lookup.unreachable_address == cluster.owner:
                 cluster.owner = self.address
         relay = bool(cluster.relay_only and lookup.unreachable_address)
-        return pb.LookupReply(
-            owner_address=cluster.owner, topic=lookup.topic, relay=relay
-        ).SerializeToString()
+        return pb.LookupReply(owner_address=cluster.owner, topic=lookup.topic, relay=relay)
 
-    async def produce(
-        self, frames: AsyncIterator[bytes], context: grpc.aio.ServicerContext[bytes, bytes]
-    ) -> AsyncIterator[bytes]:
+    async def produce(self, frames: AsyncIterator[bytes], context: Context) -> None:
         opening = pb.ProduceRequest.FromString(await anext(aiter(frames))).open
         self.streams_opened += 1
         self.opened_with_relay += opening.relay
         topic = self.cluster.topic(opening.topic)
         name = opening.producer_name or f"auto-{len(topic.epochs)}"
         topic.epochs[name] = opening.producer_epoch or topic.epochs.get(name, 0) + 1
-        yield pb.ProduceReply(
-            opened=pb.ProducerOpened(
-                producer_name=name,
-                producer_epoch=topic.epochs[name],
-                topic=topic.name,
-                last_sequence_id=topic.last_sequence_id(name),
-                max_message_size_bytes=self.cluster.max_message_bytes,
-                keep_alive_ms=self.cluster.keep_alive_ms,
-            )
-        ).SerializeToString()
+        await context.write(
+            pb.ProduceReply(
+                opened=pb.ProducerOpened(
+                    producer_name=name,
+                    producer_epoch=topic.epochs[name],
+                    topic=topic.name,
+                    last_sequence_id=topic.last_sequence_id(name),
+                    max_message_size_bytes=self.cluster.max_message_bytes,
+                    keep_alive_ms=self.cluster.keep_alive_ms,
+                )
+            ).SerializeToString()
+        )
         dropped = asyncio.Event()
         self._links.add(dropped)
         try:
@@ -233,18 +255,18 @@ class MemoryBroker:
                 if batches is None:
                     if self.cluster.lose_close_requests:
                         raise LinkDropped
-                    yield pb.ProduceReply(closed=True).SerializeToString()
+                    await context.write(pb.ProduceReply(closed=True).SerializeToString())
                     continue
                 if self.cluster.hold_receipts is not None:
                     await self.cluster.hold_receipts.wait()
                 reply = pb.ProduceReply()
                 for batch in batches:
                     self._publish(topic, bytes(batch), reply)
-                yield reply.SerializeToString()
+                await context.write(reply.SerializeToString())
                 if dropped.is_set():
                     raise LinkDropped
-        except (LinkDropped, InvalidFrame) as error:
-            await context.abort(grpc.StatusCode.UNAVAILABLE, repr(error))
+        except (LinkDropped, InvalidFrame):
+            return
         finally:
             self._links.discard(dropped)
 
@@ -269,9 +291,7 @@ class MemoryBroker:
         if what == "twice":
             reply.receipts.append(receipt)
 
-    async def consume(
-        self, frames: AsyncIterator[bytes], context: grpc.aio.ServicerContext[bytes, bytes]
-    ) -> AsyncIterator[bytes]:
+    async def consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
         opening = pb.ConsumeRequest.FromString(await anext(aiter(frames))).open
         self.streams_opened += 1
         self.opened_with_relay += opening.relay
@@ -279,7 +299,7 @@ class MemoryBroker:
         try:
             session = MemorySession(topic, opening)
         except ConsumerBusy as error:
-            yield pb.ConsumeReply(error=to_error(error)).SerializeToString()
+            await context.write(pb.ConsumeReply(error=to_error(error)).SerializeToString())
             return
         topic.sessions.append(session)
         self._sessions.add(session)
@@ -294,19 +314,20 @@ class MemoryBroker:
 
         listening = asyncio.create_task(listen())
         try:
-            yield pb.ConsumeReply(
-                opened=pb.ConsumerOpened(
-                    topic=topic.name,
-                    consumer_name=opening.consumer_name or "given",
-                    keep_alive_ms=self.cluster.keep_alive_ms,
-                )
-            ).SerializeToString()
+            await context.write(
+                pb.ConsumeReply(
+                    opened=pb.ConsumerOpened(
+                        topic=topic.name,
+                        consumer_name=opening.consumer_name or "given",
+                        keep_alive_ms=self.cluster.keep_alive_ms,
+                    )
+                ).SerializeToString()
+            )
             subscription = session.subscription
             if subscription.kind == pb.FAILOVER and subscription.active is session:
                 subscription.notify_active()
             while (frame := await session.out.get()) is not None:
-                yield frame
-            await context.abort(grpc.StatusCode.UNAVAILABLE, "dropped")
+                await context.write(frame)
         finally:
             listening.cancel()
             await asyncio.gather(listening, return_exceptions=True)

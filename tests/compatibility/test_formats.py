@@ -21,6 +21,8 @@ from tests.compatibility.conftest import RELEASES
 HERE = Path(__file__).parent
 KEY, ADDRESS = bytes(range(32)), Address("10.0.0.1", 1)
 ROTATING = cluster.ClusterRecord("c", KEY, 5, next_key=bytes(32), previous_key=KEY[::-1])
+REMOVED = {"TakeOverTopic", ".TakeOverTopicRequest"}
+"""The calls, with their messages, that no supported release makes."""
 
 
 def schema(parent, path=""):
@@ -60,8 +62,9 @@ def test_the_grpc_schema_of_a_release_keeps_or_reserves_its_fields(name):
         for numbers in message.reserved_range
         for number in range(numbers.start, numbers.end)
     }
+    missing = {one for one in before - now if (one[0], one[2]) not in reserved}
 
-    assert before and {one for one in before - now if (one[0], one[2]) not in reserved} == set()
+    assert before and {one for one in missing if REMOVED.isdisjoint(one[:2])} == set()
 
 
 def binary_formats():

@@ -12,7 +12,7 @@ from typing import Any
 
 import grpc
 
-from magnetar.entry import EntryView, parse_prefix
+from magnetar.entry import EntryView, Formats, parse_prefix
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.broker_pb2_grpc import BrokerStub
 
@@ -77,6 +77,7 @@ async def raw_consumer(
     async with grpc.aio.insecure_channel(address) as channel:
         call: Any = BrokerStub(channel).Consume()
         opening = pb.OpenConsumer(
+            entry_formats=Formats.ALL,
             topic=topic,
             subscription="s",
             type=subscription_type,

@@ -309,9 +309,7 @@ class Connect(_message.Message):
     @_builtins.property
     def readable(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
-    def origin(self) -> Global___Origin:
-        """Missing from a broker of release 0.3.0."""
-
+    def origin(self) -> Global___Origin: ...
     def __init__(
         self,
         *,

@@ -20,7 +20,7 @@ from broker.topic.on_done import done
 from broker.topic.publishing.own_producer import OwnProducer
 from ledger.offload.waiting import RETRY_S, StoreUnavailable, short_wait
 from magnetar.admin.connection_values import ClientInfo
-from magnetar.entry import EntryView, Formats, parse_prefix, select
+from magnetar.entry import EntryView, parse_prefix, select
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -198,7 +198,6 @@ class QueueSession:
             consumer_name=attach.name,
             host=attach.host,
             client=_client_of(attach),
-            entry_formats=Formats.ALL,
             priority_level=-attach.priority,
         )
         session = await queue.host.open_consumer(

@@ -34,7 +34,7 @@ from broker.protocols.kafka.outbound import batch_of
 from broker.protocols.kafka.share_configs import LOCK_DURATION, RENEWAL, ShareConfigs, configs_of
 from broker.protocols.kafka.share_groups import check_member_id
 from broker.topic.fetching.fetcher import Fetched
-from magnetar.entry import Formats, indexes_of
+from magnetar.entry import indexes_of
 from magnetar.errors import InvalidFrame, TopicNotFound
 from metadata.share_groups import ShareGroupRecord
 
@@ -259,7 +259,6 @@ class ShareSessions:
             must_exist=True,
             joining=Joining.MOVED,  # it keeps a dead-letter policy that the subscription has
             whole_topic=True,
-            entry_formats=Formats.ALL,
             cuts_erased=True,
             read_compacted=await needs_compacted(partition, group),
             shares_compacted=True,

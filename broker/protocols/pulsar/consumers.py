@@ -58,7 +58,7 @@ from broker.service.administration.requests import AuditEntry
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.run_delivery import RunDelivery
 from magnetar.dead_letter import ABORTED_REASON
-from magnetar.entry import Formats, parse_header, parse_prefix
+from magnetar.entry import parse_header, parse_prefix
 from magnetar.errors import (
     InvalidArgument,
     InvalidFrame,
@@ -318,7 +318,6 @@ class Consumer:
             start_ordinal=None if request.durable else self._consumers.seeks.get(self._seek_key),
             must_exist=not request.may_create,
             replicated=request.replicated,
-            entry_formats=Formats.ALL,
             whole_entries=True,
             takes_shares=False,
             cuts_erased=self._cuts_erased,

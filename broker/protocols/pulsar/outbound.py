@@ -26,10 +26,9 @@ from magnetar.entry import (
     pulsar,
 )
 from magnetar.entry.compression import compress
-from magnetar.entry.convert import ENVELOPE_PROPERTY, NULL_PROPERTY
 from magnetar.entry.foreign import foreign_part
 from magnetar.entry.headers import TAG_PROPERTY
-from magnetar.entry.layout import CHUNK_PROPERTY
+from magnetar.entry.layout import CHUNK_PROPERTY, ENVELOPE_PROPERTY, NULL_PROPERTY
 from magnetar.entry.pulsar_message_pb2 import MessageMetadata, Metadata
 
 ZSTD: Final = 3

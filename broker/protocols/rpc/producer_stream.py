@@ -24,6 +24,7 @@ from broker.service.broker import Broker
 from broker.topic.publishing.producer_session import ProducerSession
 from magnetar import request_id
 from magnetar.concurrency.waiters import Waiters
+from magnetar.entry import Formats
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, TopicMoved
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
@@ -31,7 +32,6 @@ from magnetar.wire.frames import decode_batches
 from magnetar.wire.multiplex import Substream
 from magnetar.wire.options import received_bytes
 from magnetar.wire.schemas import schema_of
-from metadata.levels import entry_formats
 from serverlib.runtime.cycles import free_when_unused
 
 MAX_RECEIPTS_WAITING = 10_000
@@ -95,7 +95,7 @@ class ProducerStream:
                 counts_delays=True,
                 first_partitions=session.source.partitions,
                 topic_created_ms=session.topic_created_ms,
-                entry_formats=entry_formats(self._broker.format_level()),
+                entry_formats=Formats.ALL,
                 schema_version=session.schema_version,
                 stores_duplicates=session.stores_duplicates,
             )

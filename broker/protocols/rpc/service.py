@@ -43,12 +43,7 @@ from broker.topic.replication.receiver import replicate_request
 from magnetar import __version__
 from magnetar.errors import InvalidFrame, MagnetarError, TopicMoved
 from magnetar.wire import broker_pb2 as pb
-from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import (
-    MULTIPLEX_FEATURE,
-    MULTIPLEX_PACING_FEATURE,
-    MULTIPLEX_REPLICATE_FEATURE,
-)
+from magnetar.wire.releases import REQUIRED_FEATURES
 
 PROTOCOL_VERSION = 1
 MAX_BROKER_ADDRESSES = 32
@@ -63,10 +58,7 @@ FEATURES = (
     "redrive",
     "renew-credentials",
     "transactions",
-    MULTIPLEX_FEATURE,
-    MULTIPLEX_REPLICATE_FEATURE,
-    MULTIPLEX_PACING_FEATURE,
-    LOOKUP_TOPICS_FEATURE,
+    *REQUIRED_FEATURES,
 )
 
 _log = logging.getLogger(__name__)

@@ -34,11 +34,13 @@ from broker.api.requests import (
 from broker.api.single_ids import stored_place
 from broker.selector import parse_filter
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
+from magnetar.entry import Formats
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 from magnetar.runtime.network import Buffer
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.errors import to_error
 from magnetar.wire.frames import Delivered, delivery_parts
+from magnetar.wire.releases import OLDEST_RELEASE
 from magnetar.wire.schemas import schema_of
 from metadata.layouts import Layout
 
@@ -137,8 +139,15 @@ def positions_of(positions: Sequence[pb.Position]) -> list[MessagePosition]:
 def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> OpenConsumer:
     """Convert a wire OpenConsumer.
 
-    Raises InvalidFrame for an unknown enum value, or FilterSyntaxError for an invalid filter.
+    Raises NotSupported for an outdated SDK, InvalidFrame for an unknown enum value, or
+    FilterSyntaxError for an invalid filter.
     """
+    if Formats.ALL & ~request.entry_formats:
+        raise NotSupported(
+            "this client cannot read all formats of batches (its entry_formats are"
+            f" {request.entry_formats}, not {Formats.ALL}); upgrade the SDK to release"
+            f" {OLDEST_RELEASE} or newer"
+        )
     try:
         kind = SubscriptionKind(request.type)
         initial = InitialPosition(request.initial_position)
@@ -173,7 +182,6 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         whole_topic=request.whole_topic,
         subscribed_ms=request.subscribed_ms,
         layout_epoch=request.layout_epoch,
-        entry_formats=request.entry_formats,
         read_compacted=request.read_compacted,
         # RocketMQ lets the members of a group change their filters.
         replace_filter=request.replace_filter or request.is_group_member,
@@ -185,7 +193,6 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
 def _joining_of(request: pb.OpenConsumer) -> Joining:
     if request.site_changed:
         return Joining.MOVED
-    # Clients of release 0.2 signal a reconnect only through their return token.
     return Joining.RECONNECTING if request.reconnecting or request.return_token else Joining.NEW
 
 

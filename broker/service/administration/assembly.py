@@ -78,22 +78,10 @@ from broker.service.administration.transactions.half_messages import RoutedHalfM
 from broker.service.administration.transactions.routed import Transactions
 from broker.service.broker import Broker
 from broker.service.restoring.runner import TopicRestores
-from magnetar.errors import NotSupported
 from magnetar.runtime.clock import Clock
-from metadata.levels import (
-    ADMISSION_POLICIES,
-    AUTOMATIC_RESIZING,
-    CLEARED_DELAYED,
-    DEAD_LETTER_POLICIES,
-    MQTT_EXCHANGE,
-    SUSPENDED_EXPIRY,
-    TIMED_COMPACTION,
-)
 from metadata.store import MetadataStore
 from serverlib.runtime.tls import TlsSettings
-from tenants.group_policies import DEAD_LETTERS
-from tenants.partition_range import AUTO_RESIZE
-from tenants.policies import EXPIRY_SUSPENDED, TopicPolicies
+from tenants.policies import TopicPolicies
 from tenants.secret_cipher import SecretCipher
 
 
@@ -245,7 +233,7 @@ def administration_of(
         backups=Backups(broker, restores),
         patterns=Patterns(store, clock),
         search=search,
-        trace=RoutedTrace(routing, catalog, search, broker.parts.leaders, clock),
+        trace=RoutedTrace(routing, catalog, search, clock),
         cluster=cluster,
         diagnosis=Diagnosis(
             broker=broker,
@@ -289,7 +277,7 @@ def administration_of(
 
 
 async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
-    """Refuse the policies that the caller may not change, or that older brokers would ignore."""
+    """Refuse the policies that the caller may not change."""
     principal = require_principal()
     for operation, policies in (
         (SET_RATES, RATE_POLICIES),
@@ -304,40 +292,3 @@ async def _permit_policies(broker: Broker, names: Iterable[str]) -> None:
                     f"role {principal.role!r} may not change {', '.join(protected)}: {operation} is"
                     " for superusers; leave it unchanged, or ask a superuser"
                 ) from None
-    if "compaction_min_lag_ms" in names and broker.parts.site.level() < TIMED_COMPACTION:
-        raise NotSupported(
-            "cannot set a minimum compaction lag during an upgrade, because older brokers would"
-            " ignore it; try again ten minutes after all brokers were upgraded"
-        )
-    if EXPIRY_SUSPENDED in names and broker.parts.site.level() < SUSPENDED_EXPIRY:
-        raise NotSupported(
-            "cannot suspend expiry during an upgrade, because older brokers would ignore that;"
-            " try again ten minutes after all brokers were upgraded"
-        )
-    if "clear_backlog_drops_delayed" in names and broker.parts.site.level() < CLEARED_DELAYED:
-        raise NotSupported(
-            "cannot set clear_backlog_drops_delayed during an upgrade, because older brokers would"
-            " ignore it; try again ten minutes after all brokers were upgraded"
-        )
-    for name, level in (DEAD_LETTERS, DEAD_LETTER_POLICIES), (AUTO_RESIZE, AUTOMATIC_RESIZING):
-        if name in names and broker.parts.site.level() < level:
-            raise NotSupported(
-                f"cannot set {name} during an upgrade, because older brokers would ignore it; try"
-                " again ten minutes after all brokers were upgraded"
-            )
-    admission = {
-        "auto_create_subscriptions",
-        "delayed_delivery",
-        "encryption_required",
-        "max_delivery_delay_ms",
-    }.intersection(names)
-    if admission and broker.parts.site.level() < ADMISSION_POLICIES:
-        raise NotSupported(
-            f"cannot change {min(admission)} during an upgrade, because older brokers would ignore"
-            " it; try again ten minutes after all brokers were upgraded"
-        )
-    if "mqtt_joins_amq_topic" in names and broker.parts.site.level() < MQTT_EXCHANGE:
-        raise NotSupported(
-            "cannot join MQTT to amq.topic during an upgrade, because older brokers would"
-            " ignore that; try again ten minutes after all brokers were upgraded"
-        )

@@ -21,7 +21,7 @@ from metadata.brokers import BrokerRegistration
 ANSWER_TIMEOUT_S: Final = 10.0
 BRIEF_TIMEOUT_S: Final = 2.0
 """The timeout for what is only a part of a result, or of a page."""
-OUTDATED: Final = "it runs release 0.3 or older, which lacks this call; upgrade it"
+_TOLERATED: Final = (ConnectionFailed, OperationTimeout, NotOwner, NotSupported)
 
 Answer = TypeVar("Answer")
 
@@ -30,7 +30,7 @@ async def ask_each(
     brokers: Iterable[BrokerRegistration],
     ask: Callable[[BrokerRegistration], Awaitable[Answer]],
     timeout_s: float,
-    tolerated: tuple[type[MagnetarError], ...] = (ConnectionFailed, OperationTimeout, NotOwner),
+    tolerated: tuple[type[MagnetarError], ...] = _TOLERATED,
 ) -> tuple[list[Answer], dict[str, str]]:
     """Return the answers in the brokers' order, and the reason for each broker that gave none."""
 
@@ -40,8 +40,6 @@ async def ask_each(
                 return (await ask(broker),)
         except TimeoutError:
             return f"no response within {timeout_s:g} s"
-        except NotSupported:
-            return OUTDATED
         except tolerated as error:
             return str(error)
 

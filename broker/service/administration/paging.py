@@ -10,7 +10,6 @@ import heapq
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from broker.service.administration.other_brokers import OUTDATED
 from broker.service.administration.routing import Silent
 from magnetar.abridge import quoted
 from magnetar.admin.pages import PageInfo, PageRequest
@@ -93,7 +92,4 @@ class Columns(Generic[Row]):
 
 def reasons_of(silent: Silent) -> dict[str, str]:
     """Return why each broker sent no result."""
-    return {
-        name: OUTDATED if name in silent.outdated else "it did not respond"
-        for name in silent.brokers
-    }
+    return dict.fromkeys(silent, "it did not respond")

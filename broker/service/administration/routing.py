@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
@@ -24,7 +24,7 @@ from broker.service.administration.limits import (
     OWNER_BACKOFF_MAX_S,
     OWNER_BACKOFF_S,
 )
-from broker.service.administration.other_brokers import OUTDATED, ask_each
+from broker.service.administration.other_brokers import ask_each
 from broker.service.administration.partitions.operation_values import (
     HalfMessageOperations,
     PartitionOperations,
@@ -121,12 +121,8 @@ class Owner(OwnerAdministration, Protocol):
     def half_messages(self) -> HalfMessageOperations: ...
 
 
-class Silent(NamedTuple):
-    """The ids of the brokers that returned no result."""
-
-    brokers: tuple[str, ...]
-    outdated: frozenset[str]
-    """Those of them that responded, but run a release without the call."""
+Silent = tuple[str, ...]
+"""The ids of the brokers that returned no result."""
 
 
 class OwnerUnreachable(ConnectionFailed):
@@ -160,9 +156,6 @@ class Routing:
         self._peer = peer
         self._clock = clock
         self._partitions_of = partitions_of
-
-    def format_level(self) -> int:
-        return self._broker.format_level()
 
     async def check_policies_deletable(self, topic: TopicName) -> None:
         """Raise NotPermitted if the topic stores policies that the caller may not remove."""
@@ -312,7 +305,7 @@ class Routing:
     async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], Silent]:
         """Run `work` at every broker. It gets the broker's id instead of a topic name.
 
-        Return the results, and the brokers that are unreachable or lack the call.
+        Return the results, and the brokers that are unreachable.
         """
 
         def ask(broker: BrokerRegistration) -> Awaitable[Result]:
@@ -320,8 +313,7 @@ class Routing:
             return work(self._here if mine else self._peer(str(broker.address)), broker.broker_id)
 
         found, reasons = await ask_each(self._broker.directory.all(), ask, ALL_BROKERS_TIMEOUT_S)
-        outdated = frozenset(name for name, reason in reasons.items() if reason == OUTDATED)
-        return found, Silent(tuple(reasons), outdated)
+        return found, tuple(reasons)
 
     async def _at_owners(
         self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]

@@ -65,7 +65,6 @@ def _finding(same: Sequence[Refusal]) -> Finding:
         where += f" and {counted(len(hosts) - SHOWN_HOSTS, 'more host')}"
     client = f"the {_CLIENTS[one.protocol]} client" if one.protocol in _CLIENTS else "a client"
     of_user = f" of user {user!r}" if user else ""
-    is_enforced = one.enforced or not one.cause  # release 0.3 does not say
     problem, remedy, command = _advice(one)
     times = counted(sum(each.count for each in same), "request")
     is_login = one.resource == "the cluster" or one.cause == LIMIT
@@ -75,8 +74,8 @@ def _finding(same: Sequence[Refusal]) -> Finding:
     return Finding(
         WARNING,
         Code.ACCESS_REFUSED,
-        f"{client}{of_user} at {where} {'is' if is_enforced else 'would be'} refused: {problem}",
-        f"{effect}{'' if is_enforced else ' once access control is enforced'} ({times} so far)",
+        f"{client}{of_user} at {where} {'is' if one.enforced else 'would be'} refused: {problem}",
+        f"{effect}{'' if one.enforced else ' once access control is enforced'} ({times} so far)",
         remedy,
         command or _listing(one),
         subject=Subject("user", _namespace_of(one), user) if user else None,

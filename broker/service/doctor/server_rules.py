@@ -7,7 +7,7 @@ words what to start, and its command shows the state of the servers.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -29,6 +29,7 @@ from broker.topic.replication.sender import full_link
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
 from magnetar.ids import BookieId
+from magnetar.wire.releases import UPGRADE_BROKERS
 from metadata.bookie_marks import BookieMark
 from metadata.bookies import BookieRegistration
 from metadata.brokers import KAFKA, PULSAR, BrokerRegistration
@@ -293,16 +294,13 @@ def _to_make_writable(bookie: BookieRegistration) -> str:
 def of_brokers(
     brokers: Iterable[BrokerRegistration],
     silent: Sequence[str],
-    outdated: Container[str],
     departures: Iterable[Departure],
     now_ms: int,
 ) -> Iterator[Finding]:
     """Yield what only a running broker can know. `silent` lists the brokers that sent no report."""
     for broker in brokers:
         name = broker.broker_id
-        if name in outdated:
-            yield not_checked(f"the topics of broker {name}", "it runs an older release")
-        elif name in silent:
+        if name in silent:
             yield Finding(
                 CRITICAL,
                 Code.BROKER_UNRESPONSIVE,
@@ -340,7 +338,7 @@ def of_peer(lag: PeerLag, topic: str = "") -> Iterator[Finding]:
         )
         command = lifting(lag.waiting, topic) or magnetar("admin clusters list")
         effect = f"{lag.messages:,} messages exist at this site only, and their space is not freed"
-        if "conflicting " in lag.waiting:
+        if "conflicting " in lag.waiting or lag.waiting.endswith(UPGRADE_BROKERS):
             remedy = lag.waiting.rpartition("; ")[2]
         if LOCAL_DEAD_LETTERS in lag.waiting:
             effect = f"{lag.peer} cannot free their space, and delivers them again after a failover"

@@ -235,10 +235,8 @@ class GatewayRequest:
         assert self._operation == CONSUME
         # The owner checks these too, but only after the lookup has created a missing topic.
         check_name("a subscription name", self._subscription)
-        self._broker.check_filter_is_supported(parse_filter(wanted.tags, wanted.filter))
+        parse_filter(wanted.tags, wanted.filter)
         self._check_lease(wanted.lease_ms)
-        if wanted.is_group_member:
-            self._broker.check_fifo_is_supported()
         if wanted.dead_letter_topic:
             target = Resource.of(dead_letter_name(wanted.dead_letter_topic))
             await self._broker.permit(self._principal, PRODUCE, target)

@@ -203,7 +203,7 @@ class Producers:
             batch = Batch(0, 0.0)
             batch.payloads, batch.options = [message.content], [(0, options)]
             name = request.producer_name or GENERATED_NAME
-            stored = len(batch.encode(name, Codec.NONE, self._clock, counts_delays=True))
+            stored = len(batch.encode(name, Codec.NONE, self._clock))
         if stored > max_bytes:
             raise MessageTooLarge(
                 f"the message is too large: it takes {stored:,} bytes; the topic accepts"

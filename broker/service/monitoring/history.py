@@ -35,7 +35,7 @@ class BrokerSample(NamedTuple):
     publish_latencies: tuple[int, ...] = ()
     """The number of batches in each bucket of `serverlib.histogram.SECONDS`."""
     registered_brokers: int = 0
-    """The size of the cluster at that time. 0 from release 0.5."""
+    """The size of the cluster at that time."""
     reporting_brokers: int = 1
     cpu_percent: float = 0.0
     resident_bytes: int = 0

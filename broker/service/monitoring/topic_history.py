@@ -71,8 +71,6 @@ class OwnerHistory(NamedTuple):
     """Distinguishes a subscription from an earlier one of the same name."""
     points: Sequence[Point]
     """Empty if the topic has no such subscription or group."""
-    has_outcomes: bool = True
-    """False from release 0.5, whose points lack the acknowledged and failed messages."""
 
     def until(self, time_ms: int) -> OwnerHistory:
         """Return a copy in which later points have this time."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -28,7 +27,6 @@ class TopicSample:
     consumed_per_second: float = 0.0
     acknowledged_per_second: float = 0.0
     failed_per_second: float = 0.0
-    """Both are NaN while an older broker served a partition."""
     backlog: int = 0
     held: int = 0
     known_partitions: int = 0
@@ -105,9 +103,6 @@ def _add_rates(samples: Sequence[TopicSample], owner: OwnerHistory, times_ms: ra
         sample.consumed_per_second += (after[1] - before[1]) / step_s
         sample.acknowledged_per_second += (after[2] - before[2]) / step_s
         sample.failed_per_second += (after[3] - before[3]) / step_s
-        is_served = points[0].time_ms <= sample.time_ms < points[-1].time_ms + times_ms.step
-        if is_served and not owner.has_outcomes:
-            sample.acknowledged_per_second = sample.failed_per_second = math.nan
 
 
 def _totals_at(points: Sequence[Point], time_ms: int) -> tuple[float, float, float, float]:

@@ -19,12 +19,10 @@ from magnetar.errors import (
     AlreadyExists,
     BadVersion,
     MagnetarError,
-    NotSupported,
     ResourceInUse,
     ResourceNotFound,
 )
 from metadata.brokers import BrokerRepository
-from metadata.levels import TOPIC_RESTORES
 from metadata.store import MetadataStore
 from metadata.topic_restores import TopicRestoreRecord, TopicRestoreRepository
 
@@ -50,11 +48,6 @@ class TopicRestores:
     async def start(self, request: Request) -> TopicRestore:
         """Check the request, and begin. Raises ResourceInUse, and the errors of `plan_restore`."""
         broker = self._broker
-        if broker.format_level() < TOPIC_RESTORES:
-            raise NotSupported(
-                "cannot restore a topic during an upgrade; try again ten minutes after all brokers"
-                " were upgraded"
-            )
         async with self._starting:
             last, version = await self._records.read()
             if last is not None and not last.progress.has_ended:

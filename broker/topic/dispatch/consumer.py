@@ -14,7 +14,6 @@ from broker.api.requests import (
     OpenConsumer,
 )
 from broker.topic.dispatch.run_delivery import OnRuns, RunDelivery
-from magnetar.entry import Formats
 
 
 class Consumer:
@@ -39,7 +38,6 @@ class Consumer:
         "cuts_erased",
         "delivered_messages",
         "end_notified",
-        "entry_formats",
         "exact",
         "follows_aborts",
         "follows_peers",
@@ -49,7 +47,6 @@ class Consumer:
         "keeps_order",
         "lost_access",
         "name",
-        "needs_conversion",
         "outgoing_bytes",
         "parked",
         "permits",
@@ -75,8 +72,6 @@ class Consumer:
         self.name = request.consumer_name or f"consumer-{consumer_id}"
         self.client = request.client
         self.protocol = ""
-        self.entry_formats = request.entry_formats
-        self.needs_conversion = request.entry_formats != Formats.ALL
         self.whole_entries = request.whole_entries
         self.takes_shares = request.takes_shares
         self.cuts_erased = request.cuts_erased

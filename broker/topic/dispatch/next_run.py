@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from typing import Final
 
 from broker.topic.dispatch.sender import Sender
 from broker.topic.log.run import Stretch
-
-MAX_SEARCHED_ENTRIES: Final = 32
-"""How far to look for an entry that an older client cannot read. Few may be sent afterwards."""
 
 
 def next_run(sender: Sender, *, max_messages: int, max_bytes: int) -> Stretch | None:
@@ -41,9 +37,6 @@ def next_run(sender: Sender, *, max_messages: int, max_bytes: int) -> Stretch | 
         end = min(end, start + 1)
     if first < progress.failures_end:
         end = next((at for at in range(start, end) if ordinals[at] in progress.counts), end)
-    if sender.converting_consumers:
-        end = min(end, start + MAX_SEARCHED_ENTRIES)
-        end = next((at for at in range(start, end) if run.entries[at].is_extended), end)
     if start >= end or sender.expiry.may_apply(first, ordinals[end], run.times_ms[start]):
         return None
     return run, start, end

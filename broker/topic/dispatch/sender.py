@@ -25,7 +25,6 @@ from broker.topic.dispatch.throttle import DispatchThrottle
 from broker.topic.dispatch.waiting import Wait, WaitingEntry
 from broker.topic.log.cut_entry import (
     OpenedEntry,
-    converted,
     cut_entry,
     cutting_cost_bytes,
     cutting_pays,
@@ -88,7 +87,6 @@ class Sender:
         self._now_ms = 0
         self._consumers = 0
         self.pulled_consumers = 0
-        self.converting_consumers = 0
         self.is_queue = False
         """Whether consumers alternate message by message, and redeliveries keep their order."""
         self.step = NO_BOUND
@@ -106,7 +104,6 @@ class Sender:
         """Add 1 for a consumer that joins, or -1 for one that leaves."""
         self._consumers += change
         self.pulled_consumers += change * consumer.is_pulled
-        self.converting_consumers += change * consumer.needs_conversion
         self.capacity.policies = None
 
     def begin_pass(self) -> None:
@@ -350,9 +347,6 @@ class Sender:
             self.budget -= cutting_cost_bytes(entry, messages)
         else:
             body, skip, picked = whole_entry(entry, mask)
-        if consumer.needs_conversion and (older := converted(body, consumer.entry_formats)):
-            body = older
-            self.budget -= cutting_cost_bytes(entry, entry.count)
         size_bytes = len(body)
         self.budget -= ENTRY_COST_BYTES
         self._count(messages, size_bytes, () if redelivered else (entry.append_time_ms,))

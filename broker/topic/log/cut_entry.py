@@ -11,8 +11,6 @@ from magnetar.entry import (
     Codec,
     EntryView,
     Flag,
-    convert,
-    formats_needed,
     indexes_of,
     parse_header,
     parse_prefix,
@@ -103,21 +101,6 @@ def cut_entry(entry: StoredEntry, mask: int, opened: OpenedEntry | None = None) 
     _, batch = parse_prefix(entry.body)
     prefix = entry.body[: len(entry.body) - len(batch)]
     return Cut(prefix + part, b"", bitmap(mask, entry.count))
-
-
-def converted(body: bytes, formats: int) -> bytes | None:
-    """Return an entry encoded again for a reader of these `Formats`, or None if it reads this one.
-
-    An entry that cannot be decoded is not converted, so that the consumer sees the error.
-    """
-    _, batch = parse_prefix(body)
-    if not formats_needed(batch) & ~formats:
-        return None
-    try:
-        return body[: len(body) - len(batch)] + convert(batch, formats)
-    except (InvalidFrame, NotSupported) as error:
-        _log.warning("an entry cannot be converted for an older client: %s", error)
-        return None
 
 
 class OpenedEntry:

@@ -61,16 +61,12 @@ class Comparison:
         before = self._replica.state.cursors[self._route.peer]
         cursor = replace(before, topic_created_ms=reply.topic_created_ms)
         is_recreated = before.topic_created_ms not in (0, reply.topic_created_ms)
-        # A cursor that was taken over in a ring is valid only after a comparison.
-        is_taken_over = before.check is not None and not before.topic_created_ms
-        if is_recreated or (is_taken_over and not reply.HasField("holdings")):  # a new peer (G3)
+        if is_recreated:  # a new peer (G3)
             missed = ((0, key_after(before.confirmed.record)),)
             ordinal = first_kept if self._from_earliest else before.confirmed.ordinal
             cursor = replace(
                 cursor, confirmed=before.confirmed._replace(ordinal=ordinal), missed=missed
             )
-        if not (self._replica.state.verifies and reply.HasField("holdings")):
-            return cursor
         check, ended_ms = before.check, reply.holdings.deleted_created_ms
         was_deleted = is_recreated and ended_ms >= before.topic_created_ms
         if check is None or was_deleted:
@@ -106,8 +102,6 @@ class Comparison:
         restored from a backup and its clock also moved backwards (G8).
         """
         state, record = self._replica.state, self._replica.log.managed.record
-        if not (state.verifies and reply.HasField("holdings")):
-            return False
         own = {state.own_ledger(one.ledger_id) for one in record.ledgers}
         own |= {state.own_ledger(one, scheduled=True) for one in record.schedule_ledgers}
         last = state.offsets[-1]

@@ -96,8 +96,6 @@ class CursorChanges:
         self._views: dict[str, _PeerView] = {}
         self.ignored = False
         """Whether the peer ignores subscription changes from this cluster."""
-        self.accepts_groups = True
-        """Whether the peer accepts the cursors of consumer groups, as far as is known."""
 
     def reset(self) -> None:
         """Forget what was sent, so that a new link sends everything again."""
@@ -110,8 +108,6 @@ class CursorChanges:
 
     def _all(self) -> Iterator[tuple[SubscriptionShared, SharedCursor | None, _PeerView]]:
         replicated = self._replica.state.shared if self._replica.is_listed else {}
-        if not self.accepts_groups:
-            replicated = {name: one for name, one in replicated.items() if not group_named(name)}
         for name in self._views.keys() - replicated.keys():
             del self._views[name]
         for name, shared in replicated.items():
@@ -143,11 +139,6 @@ class CursorChanges:
         if self.ignored and any(self._all()):
             return (
                 "subscriptions are not replicated, because the peer's replication_clusters differ"
-            )
-        if not self.accepts_groups and self._replica.state.groups and self._replica.is_listed:
-            return (
-                "the offsets of consumer groups are not replicated, because that needs release 0.4"
-                " on all brokers of the peer"
             )
         for shared, _, _ in self._all() if self._withheld else ():
             for target, messages in self._withheld.local_targets(shared.name).items():

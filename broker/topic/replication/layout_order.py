@@ -17,7 +17,7 @@ from broker.topic.replication.link import TopicShape
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
 from broker.topic.state.origin_map import cluster_of
-from magnetar.errors import MagnetarError, NotSupported
+from magnetar.errors import MagnetarError
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from metadata.layouts import LayoutMark, Versions
@@ -113,8 +113,6 @@ async def share_versions(replica: Replica, peer: str, wait: EpochWait, versions:
             shape = await shape_of(replica, versions)
             # A link adds the partitions that it needs. This must not bring back deleted ones.
             return await site.dialer.share_layout(peer, shape._replace(partitions=0))
-        except NotSupported:
-            return  # an older peer gets all messages, but cannot order them across the resize
         except MagnetarError as error:
             wait.reason = f"cannot resize the topic in cluster {peer}: {error}"
         await replica.clock.sleep(backoff.next_s())

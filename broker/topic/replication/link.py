@@ -7,7 +7,15 @@ from typing import NamedTuple, Protocol
 
 from magnetar.errors import NotSupported
 from magnetar.wire import broker_pb2 as pb
+from magnetar.wire.releases import OLDEST_RELEASE, UPGRADE_BROKERS
 from metadata.layouts import Layout
+
+
+def outdated_peer(cluster: str) -> NotSupported:
+    return NotSupported(
+        f"cluster {cluster} has a broker of a release before {OLDEST_RELEASE}, or had one in the"
+        f" last ten minutes; {UPGRADE_BROKERS}"
+    )
 
 
 class ReplicationLink(Protocol):
@@ -47,10 +55,7 @@ class Dialer(Protocol):
         """
 
     async def share_layout(self, peer: str, shape: TopicShape) -> None:
-        """Make the peer start a layout epoch, unless its layout covers that of `shape` (Z4).
-
-        Raises NotSupported if the peer cannot resize topics.
-        """
+        """Make the peer start a layout epoch, unless its layout covers that of `shape` (Z4)."""
 
     async def open(self, opening: pb.OpenReplication) -> tuple[OutboundLink, pb.ReplicateReply]:
         """Open a link to the topic's owner in the peer cluster. Return the link and the first

@@ -14,7 +14,6 @@ from typing import Final
 from broker.topic.replication.replica import Replica
 from broker.topic.state.origin_map import HERE, OriginLedger, schedule_key, schedule_number
 from broker.topic.state.replication_records import LedgerOffset, OriginsForgotten, RunsLost
-from metadata.levels import VERIFIED_REPLICATION
 
 LEDGERS_PER_MS: Final = 1 << 16
 """The number of ledger ids reserved for each millisecond of wall-clock time.
@@ -35,17 +34,17 @@ async def begin_offset(replica: Replica) -> None:
     causes ledger ids to be reused. Call this when a replicated topic is loaded, before anything is
     appended.
     """
-    enable_verification(replica)
-    if replica.state.verifies:
-        await _remove_lost_runs(replica)
-        last = replica.state.offsets[-1]
-        await replica.record_durably(
-            LedgerOffset(
-                max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
-                max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
-                next_offset(replica),
-            )
+    if not replica.state.verifies:
+        _enable_verification(replica)
+    await _remove_lost_runs(replica)
+    last = replica.state.offsets[-1]
+    await replica.record_durably(
+        LedgerOffset(
+            max(replica.log.last_position.ledger_id + 1, last.first_log_ledger),
+            max(replica.end.record.ledger_id + 1, last.first_schedule_ledger),
+            next_offset(replica),
         )
+    )
 
 
 async def _remove_lost_runs(replica: Replica) -> None:
@@ -64,14 +63,8 @@ async def _remove_lost_runs(replica: Replica) -> None:
         replica.record(RunsLost(True, first, state.schedule.end))
 
 
-def enable_verification(replica: Replica) -> None:
-    """Upgrade a topic's replication state to the format that can detect messages lost by a cluster.
-
-    Nothing happens if the state is already upgraded, or if some broker cannot read the new format
-    yet.
-    """
-    if replica.state.verifies or replica.site.level() < VERIFIED_REPLICATION:
-        return
+def _enable_verification(replica: Replica) -> None:
+    """Upgrade stored replication state to the format that can detect a cluster's lost messages."""
     log, last = replica.log, replica.end.record
     newest_ledger = max(log.managed.record.last_ledger_id, 0)
     replica.record(

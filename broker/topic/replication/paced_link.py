@@ -1,8 +1,7 @@
 """Both ends of a link that sends large frames in parts, and only in its turns (G16).
 
 The receiver answers each part with a receipt as soon as it arrives. Receipts move the window of
-`pacing`, and show that a slow link is alive. A peer of release 0.5.0 gets whole frames, and only
-its confirmations move the window.
+`pacing`, and show that a slow link is alive.
 """
 
 from __future__ import annotations
@@ -50,13 +49,10 @@ def out_of_memory() -> ConnectionFailed:
 class PacedLink:
     """The sending end. It has one reading and one writing task."""
 
-    def __init__(
-        self, link: OutboundLink, replica: Replica, peer: str, *, accepts_parts: bool
-    ) -> None:
+    def __init__(self, link: OutboundLink, replica: Replica, peer: str) -> None:
         self._link = link
         self._clock = replica.clock
         self._limits = replica.limits
-        self._accepts_parts = accepts_parts
         self.pacer = replica.site.pacer(peer)
         max_turn_bytes = max(replica.limits.frame_bytes, MIN_TURN_BYTES)
         self.share = LinkShare(self.pacer, max_turn_bytes=max_turn_bytes, wake=self._wake)
@@ -95,7 +91,7 @@ class PacedLink:
     async def write_in_turn(self, frame: bytes, *, is_live: bool) -> None:
         """Send a frame in the turn that the link has, and in as many further ones as it needs."""
         self._frames += 1
-        has_parts = self._accepts_parts and len(frame) > self._small_bytes
+        has_parts = len(frame) > self._small_bytes
         size_bytes = await self._turn(is_live=is_live, continues_frame=False, may_probe=has_parts)
         if not is_live:
             self.share.charge(len(frame))

@@ -33,11 +33,10 @@ from broker.topic.state.replication_state import DUE, Copied
 from broker.topic.traffic import TrafficCounter
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import Flag, Origin, SchedulePlace, check, parse_header
+from magnetar.entry import Flag, Formats, Origin, SchedulePlace, check, parse_header
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import received_bytes
-from metadata.levels import entry_formats
 from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
@@ -80,7 +79,6 @@ class _Inbound(NamedTuple):
 
     ended: asyncio.Event
     is_listed: bool
-    accepts_groups: bool
     obeys_recipients: bool
     withholds: dict[str, bool]
     """For each subscription that the link has named, whether acknowledgements are due (G18)."""
@@ -115,34 +113,27 @@ class Receiver:
         self._topic.refuse_if_closing()
         if sender in self.links:
             self.links[sender].ended.set()
-        inbound = _Inbound(
-            asyncio.Event(),
-            replica.lists(sender),
-            replica.accepts_groups,
-            replica.obeys_recipients,
-            {},
-        )
+        inbound = _Inbound(asyncio.Event(), replica.lists(sender), replica.obeys_recipients, {})
         self.links[sender] = inbound
         self._follow_suppliers()
         received: asyncio.Queue[_ReceivedFrame] = asyncio.Queue(UNCONFIRMED_FRAMES)
         reply = pb.ReplicateReply(
             topic_created_ms=max(self._topic.log.managed.record.created_ms, 1),
-            holdings=describe(replica, deleted.created_ms) if replica.state.verifies else None,
+            holdings=describe(replica, deleted.created_ms),
             ignores_subscriptions=not inbound.is_listed,
-            entry_formats=entry_formats(replica.site.level()),
-            compares_values=replica.compares_values,
-            accepts_groups=inbound.accepts_groups,
+            entry_formats=Formats.ALL,
+            compares_values=True,
+            accepts_groups=True,
             describes_delayed=True,
             accepts_parts=True,
             obeys_recipients=inbound.obeys_recipients,
         )
         try:
-            if reply.HasField("holdings"):
-                reply.holdings.skipped.extend(describe_skipped(replica, self.links))
+            reply.holdings.skipped.extend(describe_skipped(replica, self.links))
             await link.write(reply.SerializeToString())
             await until_first_ends(
                 self._read(sender, inbound, link, received),
-                self._confirm(sender, link, received, may_be_empty=opening.accepts_empty_replies),
+                self._confirm(sender, link, received),
                 self._end(inbound.ended),
             )
         finally:
@@ -163,14 +154,13 @@ class Receiver:
         """Close the links of peers that were added to or removed from `replication_clusters`.
 
         That policy decides whether a peer's subscription updates are accepted, so the peer must
-        start again on a new link. So must all peers once this cluster accepts consumer groups,
-        or obeys the recipients of redriven messages.
+        start again on a new link. So must all peers once this cluster obeys the recipients of
+        redriven messages.
         """
         self._follow_suppliers()
         for sender, inbound in self.links.items():
             if (
                 inbound.is_listed != self._replica.lists(sender)
-                or inbound.accepts_groups != self._replica.accepts_groups
                 or inbound.obeys_recipients != self._replica.obeys_recipients
             ):
                 inbound.ended.set()
@@ -235,8 +225,6 @@ class Receiver:
             # A frame can be read after a policy change, before `follow` has ended the link.
             if not (inbound.is_listed and self._replica.lists(sender)):
                 frame.ClearField("subscriptions")
-            if inbound.accepts_groups and not self._replica.accepts_groups:
-                raise ConnectionFailed("replication link closed: an older broker has joined")
             # First, so that no consumer here gets a message that arrives acknowledged.
             self._note_arriving(frame.copies)
             for update in frame.subscriptions:
@@ -273,7 +261,7 @@ class Receiver:
         is_refill = cluster == replica.site.peers.own_name or copy.entry_id == DUE
         if (
             cluster == HERE
-            or (is_refill and (delayed or not replica.state.verifies))
+            or (is_refill and delayed)
             or len(copy.origin.encode()) > MAX_ORIGIN_BYTES
             or copy.number > MAX_NUMBER
             or copy.entry_id < DUE
@@ -371,12 +359,7 @@ class Receiver:
         return self._stored_entries >= entries and self._stored_records >= records
 
     async def _confirm(
-        self,
-        sender: str,
-        link: ReplicationLink,
-        received: asyncio.Queue[_ReceivedFrame],
-        *,
-        may_be_empty: bool,
+        self, sender: str, link: ReplicationLink, received: asyncio.Queue[_ReceivedFrame]
     ) -> None:
         confirmed = 0
         while True:
@@ -393,7 +376,7 @@ class Receiver:
             if states:  # a former owner must not answer
                 await self._replica.record_durably(Received((), ()))
             reply = pb.ReplicateReply(confirmed_frames=confirmed, delayed_states=states)
-            is_heartbeat = may_be_empty and not (frame.copies or frame.subscriptions or states)
+            is_heartbeat = not (frame.copies or frame.subscriptions or states)
             await link.write(b"" if is_heartbeat else reply.SerializeToString())
 
     def _follow_refill(self, sender: str, frame: pb.ReplicateRequest) -> None:

@@ -39,7 +39,7 @@ from magnetar.runtime.network import Buffer
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 from metadata.deletion_marks import DeletionMark
-from metadata.levels import RECIPIENTS, REPLICATED_GROUPS, REPLICATED_VALUES
+from metadata.levels import RECIPIENTS
 from metadata.partitioned_topics import AnyTopicRecord
 from serverlib.runtime.cycles import free_when_unused
 from tenants.policies import TopicPolicies
@@ -202,10 +202,6 @@ class Replica:
         return self.topic.compactor.needed_from is not None
 
     @property
-    def compares_values(self) -> bool:
-        return self.state.verifies and self.site.level() >= REPLICATED_VALUES
-
-    @property
     def readable_start(self) -> int:
         """An ordinal below which no client can read. It is exact once `first_ordinal` has run."""
         log, ledgers = self.log, self.log.managed.record.ledgers
@@ -216,11 +212,6 @@ class Replica:
         else:
             first = 0 if ledgers[1:] else log.end_ordinal
         return max(first, log.offsets.start)
-
-    @property
-    def accepts_groups(self) -> bool:
-        """Whether all brokers of this cluster can read the cursors of consumer groups."""
-        return self.site.level() >= REPLICATED_GROUPS
 
     @property
     def obeys_recipients(self) -> bool:

@@ -12,7 +12,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.comparison import Comparison, is_unsupplied
 from broker.topic.replication.cursor_changes import CursorChanges
 from broker.topic.replication.layout_order import shape_of
-from broker.topic.replication.link import OutboundLink
+from broker.topic.replication.link import OutboundLink, outdated_peer
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica, until_first_ends
 from broker.topic.replication.routes import Route
@@ -23,7 +23,6 @@ from broker.topic.replication.suppliers import Suppliers
 from broker.topic.replication.value_replicator import (
     COMPARING,
     FAILED,
-    UNSUPPORTED,
     ValueReplicator,
 )
 from broker.topic.replication.withdrawn_ids import probe_restored_ledgers, refuse_if_undecided
@@ -67,17 +66,20 @@ def values_gap(link: ReplicationStats) -> str:
         return f"the compacted values are being compared with {link.cluster}"
     if link.values_status == FAILED:
         return f"cannot compare the compacted values with {link.cluster}; see the broker's log"
-    if link.values_status == UNSUPPORTED:
-        return (
-            f"{link.cluster} may lack compacted values; comparing them needs release 0.4 on all"
-            " brokers of both clusters"
-        )
     if link.missing_values:
         return (
             f"compacted values that {link.cluster} lacks: {link.missing_values:,}; publish them"
             " again there"
         )
     return ""
+
+
+def _is_supported(reply: pb.ReplicateReply) -> bool:
+    """Return whether a link's first reply shows that the peer takes all that is sent to it.
+
+    A broker of release 0.6 accepts parts, but no groups while its cluster has a much older one.
+    """
+    return reply.accepts_parts and reply.accepts_groups
 
 
 class Replicator:
@@ -186,25 +188,24 @@ class Replicator:
             self.values.disconnected(is_removed=True)
             return
         self.removed_at_peer_ms = 0
-        link = PacedLink(opened, replica, self._peer, accepts_parts=reply.accepts_parts)
+        link = PacedLink(opened, replica, self._peer)
         try:
+            if not _is_supported(reply):
+                raise outdated_peer(self._peer)
             first_kept = await replica.first_ordinal()
             await self._continue_from(comparison.cursor_after(reply, first_kept))
             self._departures = departures
-            self._selection.peer_verifies = reply.HasField("holdings")
-            self._selection.peer_formats = reply.entry_formats
             self._selection.ids_went_back = comparison.ids_went_back(reply)
             self.changes.ignored = reply.ignores_subscriptions
-            self.changes.accepts_groups = reply.accepts_groups
             self.ignores_recipients = not reply.obeys_recipients
             self.sender = Sender(
                 replica, self._route, link, self._selection, self.changes, self._confirmed
             )
-            self.values.connected(peer_compares=reply.compares_values)
+            self.values.connected()
             await until_first_ends(
                 self.sender.run(),
                 self.values.run(),
-                self._delayed.run(self.sender.ask, peer_answers=reply.describes_delayed),
+                self._delayed.run(self.sender.ask),
                 self._suppliers.until_departure(departures),
             )
         finally:
@@ -442,7 +443,7 @@ class Replicator:
                 f"delayed messages from before {self._peer} was added or restored, or from an"
                 " unlisted cluster, are sent only when due"
             )
-        stats = ReplicationStats(
+        return ReplicationStats(
             self._peer,
             connected=sender is not None,
             backlog_messages=messages,
@@ -460,6 +461,3 @@ class Replicator:
             confirmed_offset=first,
             end_offset=log.end_ordinal,
         )
-        if self._replica.topic.policies.failover_pending and not stats.waiting:
-            return replace(stats, waiting=values_gap(stats))  # release 0.3 reports only this field
-        return stats

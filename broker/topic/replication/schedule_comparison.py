@@ -23,7 +23,6 @@ from magnetar.entry import Origin, ScheduleMark, SchedulePlace
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.wire import broker_pb2 as pb
-from metadata.levels import COMPARED_SCHEDULES
 
 PAGE_MESSAGES: Final = 500
 
@@ -78,17 +77,13 @@ class ScheduleComparison:
         self._timer = asyncio.get_running_loop().call_later(timeout_s, self._time_out)
 
     def _time_out(self) -> None:
-        self._warn("it does not respond (setting replication.timeout_s)")
-        self.release()
-
-    def _warn(self, reason: str) -> None:
         _log.warning(
             "%s: restored delayed messages are delivered without the cancellations and moves that"
-            " %s may know, because %s",
+            " %s may know, because it does not respond (setting replication.timeout_s)",
             self._replica.topic.name,
             self._peer,
-            reason,
         )
+        self.release()
 
     def release(self) -> None:
         """Let the schedule deliver its due messages."""
@@ -97,16 +92,13 @@ class ScheduleComparison:
             self._timer = None
             self._schedule.resume_firing()
 
-    async def run(self, ask: Ask, *, peer_answers: bool) -> None:
+    async def run(self, ask: Ask) -> None:
         """Continue the comparison on a new link, and then wait until the task is cancelled."""
-        if self.is_pending and peer_answers:
+        if self.is_pending:
             await self._compare(ask)
-        elif self.is_pending:
-            self._warn("it runs release 0.4 or earlier")
         self.is_pending = False
         self.release()
-        if peer_answers:
-            await self._compare_after_departures(ask)
+        await self._compare_after_departures(ask)
         await asyncio.Event().wait()
 
     async def _compare(self, ask: Ask) -> None:
@@ -137,7 +129,7 @@ class ScheduleComparison:
             await self._take_outcomes(ask)
         finally:
             self.departed = []
-        for record in records.values() if replica.site.level() >= COMPARED_SCHEDULES else ():
+        for record in records.values():
             await replica.record_durably(record)
 
     async def _take_outcomes(self, ask: Ask) -> None:

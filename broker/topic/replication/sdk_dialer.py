@@ -11,7 +11,6 @@ from broker.topic.replication.link import OutboundLink, TopicShape
 from magnetar.admin.transport import invoke
 from magnetar.errors import (
     InvalidArgument,
-    NotSupported,
     ResourceExists,
     ResourceNotFound,
     TopicNotFound,
@@ -72,9 +71,9 @@ class SdkDialer:
         if found.partitions + found.draining_partitions >= shape.partitions:
             return
         if shape.layout is not None or found.layout_epoch:
-            with suppress(NotSupported):
-                return await self.share_layout(peer, shape)
-        await topics.grow(shape.name, shape.partitions)
+            await self.share_layout(peer, shape)
+        else:
+            await topics.grow(shape.name, shape.partitions)
 
     async def share_layout(self, peer: str, shape: TopicShape) -> None:
         layout = shape.layout or Layout(shape.partitions)
@@ -132,7 +131,7 @@ class SdkDialer:
 
 
 class _StreamLink:
-    """A link whose heartbeats travel together with those of the other topics, if the peer can."""
+    """A link whose heartbeats travel together with those of the other topics."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream

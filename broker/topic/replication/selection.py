@@ -25,7 +25,7 @@ from broker.topic.state.origin_map import (
     key_of,
     schedule_number,
 )
-from broker.topic.state.replication_records import OriginsForgotten, PeerCursor
+from broker.topic.state.replication_records import PeerCursor
 from broker.topic.state.replication_state import DUE, VALUE, Copied, Watermarks, fired_keys
 from ledger.position import Position
 from magnetar.cluster_names import CLUSTERS_PROPERTY
@@ -35,8 +35,6 @@ from magnetar.entry import (
     Flag,
     Origin,
     SchedulePlace,
-    convert,
-    formats_needed,
     indexes_of,
     parse_header,
     parse_prefix,
@@ -65,14 +63,7 @@ class Selection:
         self._state = replica.state
         self._route = route
         self._sent = Watermarks()
-        self.peer_verifies = False
-        """Whether the peer supports comparing topics to detect lost messages (G9).
-
-        If true, the peer also accepts delayed messages that became due before they were replicated.
-        """
         self.ids_went_back = False
-        self.peer_formats = 0
-        """The `Formats` bits of the batches that the peer stores."""
 
     def take_sent(self) -> tuple[tuple[OriginLedger, int], ...]:
         """Return the progress of sending since the last call.
@@ -134,16 +125,11 @@ class Selection:
             wanted = self._may_send if self._is_refilled(first) else self._route.carries
             if not wanted(ledger.origin):
                 return 0
-            if self.peer_verifies or not ledger.scheduled:
-                origin = Origin(ledger.origin, ledger.ledger_id, prefix.origin.entry_id)
-                copied = Copied(origin, prefix.watermark)
+            origin = Origin(ledger.origin, ledger.ledger_id, prefix.origin.entry_id)
+            copied = Copied(origin, prefix.watermark)
         added = 0
         if keys := fired_keys(prefix, batch):
             added, mask = self._add_fired(frame, entry, batch, keys)
-        is_renamed = prefix.mark or (prefix.origin and prefix.origin.entry_id == DUE)
-        if mask and is_renamed and not self.peer_verifies and self._state.verifies:
-            # The map lists them under other ids, so the peer could later take these for lost.
-            self._replica.record(OriginsForgotten(((own, entry.end_ordinal),)))
         return added + self._add_batch(frame, copied, batch, mask)
 
     def _add_fired(
@@ -160,7 +146,7 @@ class Selection:
         for index, key in enumerate(keys):
             is_lacking = self.was_missed(key) or self._is_refilled(first)
             run = self._state.log.at(first + index) if is_lacking else None
-            if run and run.ledger.scheduled and self.peer_verifies:
+            if run and run.ledger.scheduled:
                 added += self._add_due(frame, run, batch, index)
             elif is_lacking and (run is None or run.ledger.origin == HERE):
                 continue
@@ -232,7 +218,6 @@ class Selection:
                 mask &= ~_withheld(batch, header, self._route.peer)
             whole = mask == full_mask(header.count)
             pieces = [(0, bytes(batch))] if whole else [*cut(batch, mask)]
-            pieces = [(index, self._readable(piece)) for index, piece in pieces]
         except InvalidFrame as error:  # malformed by its producer, so no consumer can read it
             _log.error(
                 "%s: a malformed batch of %r is not replicated: %s",
@@ -249,10 +234,6 @@ class Selection:
         )
         self._sent.advance(ledger, number + mask.bit_length())
         return mask.bit_count()
-
-    def _readable(self, batch: bytes) -> bytes:
-        is_readable = not formats_needed(batch) & ~self.peer_formats
-        return batch if is_readable else convert(batch, self.peer_formats)
 
     def _add_copy(self, frame: pb.ReplicateRequest, copied: Copied, index: int = 0) -> pb.Copy:
         origin, number = copied

@@ -23,7 +23,6 @@ from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, limited_wait
 from magnetar.concurrency.shielded import shield
 from magnetar.wire import broker_pb2 as pb
-from metadata.levels import REPLICATION
 
 REMEMBERED_DELETIONS: Final = 1_000
 READ_ENTRIES: Final = 256
@@ -47,15 +46,11 @@ class SharedSubscriptions:
     # --- changes at this cluster
 
     def share(self, subscription: Subscription) -> None:
-        """Mark a subscription as replicated.
-
-        Nothing happens while some broker of this cluster runs a version without replication.
-        """
+        """Mark a subscription as replicated."""
         name = subscription.name
         if name in self or subscription.deleted or not subscription.durable:
             return
-        is_recorded = subscription.created is None or subscription.created.done()
-        if is_recorded and self._replica.site.level() >= REPLICATION:
+        if subscription.created is None or subscription.created.done():
             self._record_shared(name, subscription.start)
 
     def _record_shared(self, name: str, start: int) -> None:
@@ -325,9 +320,7 @@ class SharedSubscriptions:
             return
         highest = subscription.cursor.highest
         ends = tuple(
-            (self._replica.ledger_of(span), span.number + span.length)
-            for span in update.seek_scope
-            if self._state.verifies
+            (self._replica.ledger_of(span), span.number + span.length) for span in update.seek_scope
         )
         scope = Watermarks(ends)
         wanted = min(

@@ -11,8 +11,8 @@ from typing import Final
 
 from broker.topic.log.holes import Hole
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.replication.link import ReplicationLink
-from broker.topic.replication.own_ids import begin_offset, enable_verification, next_offset
+from broker.topic.replication.link import ReplicationLink, outdated_peer
+from broker.topic.replication.own_ids import begin_offset, next_offset
 from broker.topic.replication.paced_link import JoiningLink
 from broker.topic.replication.receiver import Receiver
 from broker.topic.replication.redrive_sites import RedriveSites
@@ -45,9 +45,8 @@ from magnetar.admin.inspection_values import PeerTrace
 from magnetar.admin.topic_values import OriginStats, ReplicationStats
 from magnetar.dead_letter import REDRIVE
 from magnetar.entry import SchedulePlace, parse_prefix
-from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
+from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.wire import broker_pb2 as pb
-from metadata.levels import REPLICATION, VERIFIED_REPLICATION
 from tenants.policies import ReplicationStart, ReplicationTopology
 
 TRIMMED_RUNS: Final = 1_000
@@ -93,8 +92,7 @@ class TopicReplication:
     @property
     def shares_groups(self) -> bool:
         """Whether the consumer groups that commit here are to be replicated."""
-        is_wanted = self._topic.policies.replicate_subscriptions and self._replicators
-        return bool(is_wanted) and self._replica.accepts_groups
+        return bool(self._topic.policies.replicate_subscriptions and self._replicators)
 
     def _has_link(self) -> bool:
         return any(one.sender is not None for one in self._replicators.values())
@@ -165,19 +163,13 @@ class TopicReplication:
 
         All existing messages count as published in this cluster.
         """
-        log, state, site = self._replica.log, self._state, self._replica.site
+        log, state = self._replica.log, self._state
         if state.tracking:
             return
-        if site.level() < REPLICATION:
-            raise NotSupported(
-                f"cannot replicate yet: a broker in cluster {site.peers.own_name} runs an older"
-                " version that does not support replication; replication begins ten minutes after"
-                " all brokers are upgraded"
-            )
         for info in log.managed.record.ledgers:
             await log.first_ordinal_of(info.ledger_id)
         self._topic.refuse_if_closing()
-        if site.level() >= VERIFIED_REPLICATION and not state.tracking:
+        if not state.tracking:
             self._replica.record(LedgerOffset(0, 0, next_offset(self._replica)))
         starts = [
             (first, info.ledger_id)
@@ -268,6 +260,8 @@ class TopicReplication:
 
     async def receive(self, opening: pb.OpenReplication, link: ReplicationLink) -> None:
         """Serve a peer's link or comparison. Raises the error that ends it, as any link does."""
+        if not (opening.accepts_empty_replies or opening.HasField("values")):
+            raise outdated_peer(opening.sender)
         await self._track()
         self._follow_routes()
         if opening.ring and not any(route.ring for route in self._replicators):
@@ -281,10 +275,8 @@ class TopicReplication:
             if not opening.HasField("values"):
                 await self._replica.record_durably(Received((), ((opening.sender, 0),)))
                 await self.receiver.serve(opening, joining)
-            elif self._replica.compares_values:
-                await ValueReceiver(self._replica, opening, self._values_changed).serve(joining)
             else:
-                raise NotSupported(f"cannot compare values while {opening.receiver} is upgraded")
+                await ValueReceiver(self._replica, opening, self._values_changed).serve(joining)
 
     def close(self) -> None:
         for pending in (self._starting, self._collecting):
@@ -408,7 +400,6 @@ class TopicReplication:
     async def maintain(self) -> None:
         self.follow()
         if self._state.tracking:
-            enable_verification(self._replica)
             self._forget_origins(await self._replica.first_ordinal())
             self.subscriptions.prune()
             for replicator in list(self._replicators.values()):

@@ -29,10 +29,9 @@ from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of, created_ms_of
 from broker.topic.state.replication_records import TRUNCATED, ValuesCompared
 from broker.topic.state.replication_state import VALUE, Copied
-from magnetar.entry import Origin, Prefix, check, encode_prefix
+from magnetar.entry import Formats, Origin, Prefix, check, encode_prefix
 from magnetar.errors import ConnectionFailed, InvalidFrame
 from magnetar.wire import broker_pb2 as pb
-from metadata.levels import entry_formats
 from tenants.clusters import peer_of
 
 ARRIVAL_WAIT_HEARTBEATS: Final = 2
@@ -69,7 +68,7 @@ class ValueReceiver:
         replica = self._replica
         versions = named_versions(replica, self._marks[-1]) if self._marks else {}
         reply = pb.ReplicateReply(
-            entry_formats=entry_formats(replica.site.level()),
+            entry_formats=Formats.ALL,
             values=pb.ValuesReply(layout_versions=versions),
             accepts_parts=True,
         )

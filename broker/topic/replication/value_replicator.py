@@ -10,6 +10,7 @@ from typing import Final
 from broker.topic.log.epoch_gate import EpochWait
 from broker.topic.replication.holdings import describe
 from broker.topic.replication.layout_order import named_versions, share_versions, shared_versions
+from broker.topic.replication.link import outdated_peer
 from broker.topic.replication.paced_link import PacedLink
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
@@ -23,7 +24,6 @@ from tenants.policies import ReplicationStart
 COMPARING: Final = "COMPARING"
 COMPARED: Final = "COMPARED"
 FAILED: Final = "FAILED"
-UNSUPPORTED: Final = "UNSUPPORTED"
 RETRY_FACTOR: Final = 30
 """A comparison reads all values, so its longest delay is this many times that of a link."""
 FAILURES_TO_REPORT: Final = 5
@@ -42,7 +42,6 @@ class ValueReplicator:
         self._route = route
         self._on_change = on_change
         self._work = asyncio.Event()
-        self._peer_compares = True
         self._is_confirmed = self._is_running = False
         self._is_due = True
         self._compared: tuple[int, int] = (-1, 0)
@@ -60,8 +59,6 @@ class ValueReplicator:
         """The value of `ReplicationStats.values_status`."""
         if not self._replica.is_compacted:
             return ""
-        if not (self._peer_compares and self._replica.compares_values):
-            return UNSUPPORTED
         if self._failures >= FAILURES_TO_REPORT:
             return FAILED
         return COMPARING if self._is_running or self._is_outdated else COMPARED
@@ -69,7 +66,7 @@ class ValueReplicator:
     @property
     def sent_below(self) -> int | None:
         """The ordinal from which the peer may lack values of a layout epoch, or None (G13)."""
-        return None if self.status in ("", UNSUPPORTED) else self._sent_below
+        return self._sent_below if self._replica.is_compacted else None
 
     @property
     def _is_outdated(self) -> bool:
@@ -101,8 +98,8 @@ class ValueReplicator:
         others = {*replica.topic.policies.clusters} - {replica.site.peers.own_name}
         return all(replica.state.complete_until_ms.get(one, 0) >= time_ms for one in others)
 
-    def connected(self, *, peer_compares: bool) -> None:
-        self._peer_compares, self._is_confirmed, self._is_due = peer_compares, False, True
+    def connected(self) -> None:
+        self._is_confirmed, self._is_due = False, True
         self._failures = self._sent_below = 0
 
     def disconnected(self, *, is_removed: bool = False) -> None:
@@ -206,17 +203,15 @@ class ValueReplicator:
                 values=begin,
             )
         )
-        link = PacedLink(opened, replica, route.peer, accepts_parts=reply.accepts_parts)
+        link = PacedLink(opened, replica, route.peer)
         try:
-            if not reply.HasField("values"):
-                raise ConnectionFailed(f"a broker of {route.peer} cannot compare values")
+            if not reply.accepts_parts:
+                raise outdated_peer(route.peer)
             passed = self._passed(marks, dict(reply.values.layout_versions))
             if before_mark is not None and before_mark < passed:
                 return None
             allowed = self._storable(marks, passed)
-            sender = ValueSender(
-                replica, route, link, reply.entry_formats, ordinals, allowed.__contains__
-            )
+            sender = ValueSender(replica, route, link, ordinals, allowed.__contains__)
             try:
                 return await sender.run()
             finally:

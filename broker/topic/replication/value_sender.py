@@ -28,9 +28,7 @@ from magnetar.entry import (
     Columns,
     Flag,
     Origin,
-    convert,
     encode_batch,
-    formats_needed,
     parse_header,
     parse_prefix,
     with_transaction,
@@ -53,14 +51,12 @@ class ValueSender:
         replica: Replica,
         route: Route,
         link: PacedLink,
-        peer_formats: int,
         ordinals: range,
         may_store: Callable[[int], bool],
     ) -> None:
         self._replica = replica
         self._peer = route.peer
         self._link = AskingLink(link, replica)
-        self._peer_formats = peer_formats
         self._first, self._end = ordinals.start, ordinals.stop
         self._may_store = may_store
         self._schemas = SentSchemas(replica)
@@ -159,16 +155,12 @@ class ValueSender:
         copies = []
         for index, piece in [(0, batch)] if is_whole else cut_view(entry.view(), mask):
             header = parse_header(piece)
-            readable = (
-                bytes(with_transaction(piece, 0)) if header.flags & Flag.TRANSACTION else piece
-            )
-            if formats_needed(readable) & ~self._peer_formats:
-                readable = convert(readable, self._peer_formats)
+            is_transactional = header.flags & Flag.TRANSACTION
             copy = pb.Copy(
                 origin=value.origin,
                 ledger_id=value.ledger_id,
                 number=number + index,
-                batch=readable,
+                batch=bytes(with_transaction(piece, 0)) if is_transactional else piece,
             )
             for one in replica.cursors():
                 if one.name in replica.state.shared:

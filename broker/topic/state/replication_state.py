@@ -144,7 +144,11 @@ class ReplicationState:
 
     @property
     def verifies(self) -> bool:
-        """Whether the topic can be compared with its peers' copies to detect lost messages."""
+        """Whether the topic can be compared with its peers' copies to detect lost messages.
+
+        It is false for a topic that was never replicated, and for old state until its load has
+        upgraded it.
+        """
         return bool(self.offsets)
 
     # --- origin ids

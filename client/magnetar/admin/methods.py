@@ -200,7 +200,6 @@ METHODS: Final[Mapping[str, Method]] = {
     "DrainBroker": Method(Effect.IDEMPOTENT, Lists.SHORT),
     "ExpectTopic": Method(Effect.CHANGE, Lists.SHORT),
     "HandOffTopic": Method(Effect.CHANGE, Lists.SHORT),
-    "TakeOverTopic": Method(Effect.CHANGE, Lists.LONG),
     "TakeOverTopics": Method(Effect.CHANGE, Lists.LONG),
     "ListGroups": Method(Effect.READ, Lists.SHORT),
     "GetGroup": Method(Effect.READ, Lists.SHORT),

@@ -13,7 +13,6 @@ from magnetar.admin.topic_values import PeekedMessages, StoredMessage, Subscript
 from magnetar.admin.topics import MAX_UINT64, count, full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.enums import InitialPosition
-from magnetar.errors import NotSupported
 from magnetar.message_id import MessageId
 from magnetar.wire import admin_pb2 as pb
 
@@ -439,7 +438,6 @@ class Subscriptions:
             SubscriptionNotFound: The subscription or member does not exist.
             InvalidArgument: `max_messages` is out of range, `member` is required but missing, or an
                 id in `after` belongs to another topic.
-            NotSupported: The broker runs an older version that does not support `after`.
         """
         request = pb.PeekMessagesRequest(
             topic=full(topic),
@@ -449,14 +447,6 @@ class Subscriptions:
             after=map(id_message, after),
         )
         reply = await invoke(self._transport, "PeekMessages", request, pb.PeekMessagesReply)
-        found = PeekedMessages(
+        return PeekedMessages(
             (read(StoredMessage, one) for one in reply.messages), map(id_of, reply.stopped_at)
         )
-        starts = {one.partition: one for one in after}
-        for one in (*(message.message_id for message in found), *found.stopped_at):
-            if one.partition in starts and one <= starts[one.partition]:
-                raise NotSupported(
-                    "the broker runs an older version that can only peek from the start of"
-                    " the backlog; upgrade the brokers"
-                )
-        return found

@@ -398,8 +398,7 @@ class ReplicationStats:
         dropped_messages: The number of messages that a backlog quota or a truncation removed before
             the peer confirmed them.
         values_status: The state of the comparison that gives the peer a compacted topic's values:
-            `COMPARING`, `COMPARED`, `FAILED`, or `UNSUPPORTED` while a broker of either cluster
-            runs release 0.3 or older. Empty if the topic is not compacted.
+            `COMPARING`, `COMPARED` or `FAILED`. Empty if the topic is not compacted.
         missing_values: The number of values that the peer lacked in the last comparison, and could
             not be given.
         confirmed_offset: The offset below which the peer has confirmed this cluster's log.

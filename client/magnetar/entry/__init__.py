@@ -14,7 +14,6 @@ Modules, in reading order:
 - `headers`: ordered binary headers and binary keys
 - `foreign`, `pulsar`, `kafka`: read the batches of other protocols
 - `chunks`: reads the parts of a message that a Pulsar producer has split
-- `convert`: encodes a batch again for a reader of an older format
 - `compression`: compresses and decompresses payloads
 - `prefix`: the metadata that the broker stores before each batch
 - `select`: builds a batch from some messages of another
@@ -25,7 +24,6 @@ Modules, in reading order:
 - `transaction_id`: reads and replaces the transaction of a batch
 """
 
-from magnetar.entry.convert import convert, formats_needed
 from magnetar.entry.encode import Columns, encode_batch, encode_foreign
 from magnetar.entry.gather import gather
 from magnetar.entry.header import EntryHeader, check, parse_header
@@ -81,12 +79,10 @@ __all__ = [
     "WireProtocol",
     "batch_flags",
     "check",
-    "convert",
     "encode_batch",
     "encode_foreign",
     "encode_prefix",
     "encode_provenance",
-    "formats_needed",
     "gather",
     "indexes_of",
     "parse_header",

@@ -83,6 +83,12 @@ class Formats:
     ALL: Final = EXTENDED | PULSAR | KAFKA
 
 
+NULL_PROPERTY: Final = "magnetar.null_value"
+"""Marks a message without a value, in a stored batch that was converted to version 1 for a peer."""
+ENVELOPE_PROPERTY: Final = "magnetar.envelope"
+"""In such a batch, the envelope of an opaque payload, in base64."""
+
+
 class Attribute:
     """The bits of a message's value in the column `attributes`. Readers ignore unknown bits."""
 

@@ -44,7 +44,7 @@ from magnetar.links.channels import Channels, is_ready
 from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.lookup_calls import LookupCalls, Route
-from magnetar.links.multiplexing import Lane, MultiplexedCalls, MultiplexedStream, NotMultiplexed
+from magnetar.links.multiplexing import Lane, MultiplexedCalls, MultiplexedStream
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.reply_timeout import ReplyTimeout
@@ -70,13 +70,8 @@ from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
 from magnetar.wire.errors import RETRYABLE, to_exception
 from magnetar.wire.listener_name import LISTENER_HEADER
-from magnetar.wire.lookup_topics import LOOKUP_TOPICS_FEATURE
-from magnetar.wire.multiplex import (
-    MULTIPLEX_FEATURE,
-    MULTIPLEX_PACING_FEATURE,
-    MULTIPLEX_REPLICATE_FEATURE,
-)
 from magnetar.wire.options import MAX_FRAME_BYTES
+from magnetar.wire.releases import check_broker
 from magnetar.wire.renewal import RENEW_CREDENTIALS
 
 CONCURRENT_LOOKUPS = 48
@@ -89,7 +84,6 @@ MIN_LOOKUP_TIMEOUT_S = 2.0
 """The minimum timeout of a lookup. The broker may have to take over the topic first."""
 MAX_LOAD_WAIT_S = 30.0
 """The timeout for opening a stream at a broker that has said that it is loading the topic."""
-LOOKUP = SERVICE + "Lookup"
 LOOKUP_TOPICS = SERVICE + "LookupTopics"
 PRODUCE = SERVICE + "Produce"
 CONSUME = SERVICE + "Consume"
@@ -173,6 +167,14 @@ class Owner:
     relay: bool
     here: bool = False
 
+    @property
+    def may_multiplex(self) -> bool:
+        """Whether a stream to this owner can use the client's main call.
+
+        Relayed streams get other calls, so that a load balancer can spread the relays.
+        """
+        return self.here or not self.relay
+
 
 Open = Callable[[bool], bytes]
 """A function that builds a stream's first frame.
@@ -248,7 +250,6 @@ class Connections:
         self._lookup_calls = LookupCalls(
             clock,
             timeout_s=self._lookup_timeout_s(),
-            call_lookup=self._call_lookup,
             start_lookup_topics=self._start_lookup_topics,
         )
         self._connecting: SharedCalls[str, grpc.aio.Channel] = SharedCalls()
@@ -407,14 +408,14 @@ class Connections:
                 async with self._attempt_timeout(attempts) as attempt:
                     cluster = self.sites.cluster_of(topic)
                     await self.reach(owner)
-                    if multiplex and self._may_multiplex(found):
+                    if multiplex and found.may_multiplex:
                         relay_left_out = found.relay
                         stream = await self._open_multiplexed(owner, method, first_frame(False))
-                    elif may_share and found.relay and owner in self._multiplexed.pacing_addresses:
+                    elif may_share and found.relay and self._is_paced:
                         stream = await self._open_multiplexed(
                             owner, method, first_frame(True), self._multiplexed.relay_lane(owner)
                         )
-                    elif method == REPLICATE and owner in self._multiplexed.replicate_addresses:
+                    elif method == REPLICATE:
                         stream = await self._open_multiplexed(
                             owner, method, first_frame(found.relay)
                         )
@@ -432,10 +433,10 @@ class Connections:
                 failure: MagnetarError = self._timeout_error(owner)
             except retry as error:
                 failure = error
-            if relay_left_out or isinstance(failure, NotMultiplexed):
-                # A load balancer led the Multiplex call to another broker, perhaps an older one.
+            if relay_left_out:
+                # A load balancer may have led the Multiplex call to another broker.
                 multiplex = False
-                if isinstance(failure, NotOwner | NotMultiplexed):
+                if isinstance(failure, NotOwner):
                     continue
             reported_before = unreachable
             unreachable = self._note_failed_owner(failure, stream, owner=owner, via=via)
@@ -448,8 +449,12 @@ class Connections:
 
     def _gets_empty_frames(self, stream: Stream) -> bool:
         """Return whether the broker shows that it is alive while the stream's topic loads."""
-        is_multiplexed = isinstance(stream, MultiplexedStream)
-        return is_multiplexed and stream.address in self._multiplexed.pacing_addresses
+        return isinstance(stream, MultiplexedStream) and self._is_paced
+
+    @property
+    def _is_paced(self) -> bool:
+        """Whether Multiplex calls are paced. The brokers of one cluster need no pacing."""
+        return not self.settings.acts_for_callers
 
     def _attempt_timeout(
         self, attempts: Attempts, frames: Callable[[], int] = int
@@ -490,19 +495,8 @@ class Connections:
         return "" if owner == via or is_slow else owner
 
     def _refused_since(self, queued_s: float) -> str:
-        """Return a broker that refused a connection while a lookup waited for its permit, or "".
-
-        Without LookupTopics, that wait includes loads, and the broker may have been back for long.
-        """
-        is_recent = queued_s < self._refused_until_s and bool(self._lookup_calls.addresses)
-        return self._refused_address if is_recent else ""
-
-    def _may_multiplex(self, owner: Owner) -> bool:
-        """Return whether a stream to this owner can use the client's main call.
-
-        Relayed streams get other calls, so that a load balancer can spread the relays.
-        """
-        return owner.address in self._multiplexed.addresses and (owner.here or not owner.relay)
+        """Return a broker that refused a connection while a lookup waited for its permit, or ""."""
+        return self._refused_address if queued_s < self._refused_until_s else ""
 
     async def call_owner(
         self,
@@ -516,11 +510,10 @@ class Connections:
     ) -> bytes:
         """Make one unary call to a topic's owner. Raises the same errors as `call_on`.
 
-        With `is_paced`, the reply comes in a paced call if the broker can, and a slow link pauses
-        the timeout.
+        With `is_paced`, the reply comes in a paced call, and a slow link pauses the timeout.
         """
-        is_shared = self.settings.acts_for_callers and self._may_multiplex(owner)
-        if is_shared or (is_paced and owner.address in self._multiplexed.pacing_addresses):
+        is_shared = self.settings.acts_for_callers and owner.may_multiplex
+        if is_shared or (is_paced and self._is_paced):
             frame = request(owner.relay and not is_shared)
             if len(frame) <= MAX_MULTIPLEXED_OPENING_BYTES:
                 stream = await self._open_multiplexed(owner.address, method, frame)
@@ -812,16 +805,6 @@ class Connections:
                 self._cluster_ids.pop(channel, None)
                 raise
 
-    async def _call_lookup(self, route: Route, frame: bytes) -> bytes:
-        return await self._invoke(
-            route.channel,
-            route.address,
-            LOOKUP,
-            frame,
-            self._lookup_timeout_s(),
-            route.authorization,
-        )
-
     def _start_lookup_topics(self, route: Route, frame: bytes) -> Stream:
         def begin(**more: Any) -> Any:
             method: Any = route.channel.unary_stream(LOOKUP_TOPICS)
@@ -989,10 +972,8 @@ class Connections:
             return Stream(call, address, channel)
 
         if lane is None:
-            # Replicate streams pace themselves, and the brokers of one cluster need no pacing.
-            lane = Lane(
-                address, is_paced=method != REPLICATE and not self.settings.acts_for_callers
-            )
+            # Replicate streams pace themselves.
+            lane = Lane(address, is_paced=method != REPLICATE and self._is_paced)
         stream = self._multiplexed.open(lane, presented, start_call, opening, frame)
         if method in (PRODUCE, CONSUME, REPLICATE):
             self._renewals.follow(address, stream.substream, presented)
@@ -1019,7 +1000,7 @@ class Connections:
             raise
 
     async def reach(self, address: str) -> grpc.aio.Channel:
-        """Return a channel to the broker, after checking that it supports this protocol version.
+        """Return a channel to the broker, after checking that its release is supported.
 
         Raises LinkLost, OperationTimeout and NotSupported.
         """
@@ -1060,18 +1041,8 @@ class Connections:
     async def _connect(self, address: str) -> grpc.aio.Channel:
         channel = self._channels.open(address)
         try:
-            hello = await self._hello(channel, address)
-            if hello.protocol_version < 1:
-                raise NotSupported(f"{address} does not support this client's protocol version")
+            check_broker(await self._hello(channel, address), address)
             self._reached_broker = True
-            if MULTIPLEX_FEATURE in hello.features:
-                self._multiplexed.addresses.add(address)
-            if MULTIPLEX_REPLICATE_FEATURE in hello.features:
-                self._multiplexed.replicate_addresses.add(address)
-            if MULTIPLEX_PACING_FEATURE in hello.features and not self.settings.acts_for_callers:
-                self._multiplexed.pacing_addresses.add(address)
-            if LOOKUP_TOPICS_FEATURE in hello.features:
-                self._lookup_calls.addresses.add(address)
             if address == self._refused_address:
                 self._refused_until_s = 0.0
         except WrongPort as error:

@@ -5,14 +5,14 @@ That call times out only if the broker is silent. A slow broker sends empty fram
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple
 
 from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.batched_calls import BatchedCalls
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.errors import MagnetarError, NotSupported, OperationTimeout
+from magnetar.errors import MagnetarError, OperationTimeout
 from magnetar.links.stream import Stream
 from magnetar.runtime.clock import Clock
 from magnetar.wire import broker_pb2 as pb
@@ -29,35 +29,25 @@ class Route(NamedTuple):
 
 
 class LookupCalls:
-    """The lookups of one client. A broker without LookupTopics gets one call for each."""
+    """The lookups of one client."""
 
     def __init__(
         self,
         clock: Clock,
         *,
         timeout_s: float,
-        call_lookup: Callable[[Route, bytes], Awaitable[bytes]],
         start_lookup_topics: Callable[[Route, bytes], Stream],
     ) -> None:
         self._timeout_s = timeout_s
         self._frames_read = 0
-        self._call_lookup = call_lookup
         self._start_lookup_topics = start_lookup_topics
         self._batches = BatchedCalls(self._send, clock.sleep, max_requests=MAX_LOOKUPS)
-        self.addresses: set[str] = set()
-        """The addresses at which a broker has offered LookupTopics."""
 
     def frames_read(self) -> int:
         return self._frames_read
 
     async def look_up(self, route: Route, request: pb.LookupRequest) -> pb.LookupReply:
-        if route.address in self.addresses:
-            try:
-                return await self._batches.call(route, request)
-            except NotSupported:  # a load balancer has led the call to an older broker
-                self.addresses.discard(route.address)
-        frame = await self._call_lookup(route, request.SerializeToString())
-        return pb.LookupReply.FromString(frame)
+        return await self._batches.call(route, request)
 
     async def _send(
         self,

@@ -16,7 +16,7 @@ from copy import copy
 from itertools import cycle
 from typing import Any, Final, NamedTuple, NoReturn
 
-from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
+from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.links.keep_alive import watching
 from magnetar.links.renewals import Presented
 from magnetar.links.stream import LinkLost, Stream
@@ -36,10 +36,6 @@ Each has its own window, so many more would together fill a slow link.
 """
 
 _log = logging.getLogger(__name__)
-
-
-class NotMultiplexed(ConnectionFailed):
-    """The broker lacks the Multiplex call, although an earlier broker at its address had it."""
 
 
 class Lane(NamedTuple):
@@ -175,13 +171,7 @@ class _Call:
         match error := None if task.cancelled() else task.exception():
             case None:
                 self.end(LinkLost(f"{address}: the stream was cancelled"))
-            case NotSupported():
-                self._calls.addresses.discard(address)
-                self._calls.pacing_addresses.discard(address)
-                self._calls.replicate_addresses.discard(address)
-                self.end(NotMultiplexed(str(error)))
             case InvalidFrame():
-                self._calls.replicate_addresses.discard(address)  # it may lead to an older broker
                 self.end(ConnectionFailed(f"{address}: {error}; reconnecting"))
             case MagnetarError():
                 self.end(error)
@@ -228,12 +218,6 @@ class MultiplexedCalls:
         self._keep_open = keep_open
         self.clock = clock
         self.keep_alive_ms = keep_alive_ms
-        self.addresses: set[str] = set()
-        """The addresses at which a broker has offered the Multiplex call."""
-        self.replicate_addresses: set[str] = set()
-        """Those at which the call can also carry Replicate streams."""
-        self.pacing_addresses: set[str] = set()
-        """Those at which the call can be paced. Only there do relayed streams use it."""
         self.tasks: set[asyncio.Task[NoReturn]] = set()
         self._newest: dict[Lane, _Call] = {}
         self._relay_numbers = cycle(range(1, RELAY_CALLS + 1))

@@ -1,8 +1,4 @@
-"""Requests that apply to a subscription in all its topics or partitions at once.
-
-Any broker can serve them. Brokers of release 0.2 lack these requests, so the consumer then sends
-one request per topic or partition.
-"""
+"""Requests that apply to a subscription in all its topics or partitions at once."""
 
 from __future__ import annotations
 
@@ -30,7 +26,7 @@ from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
-NOT_STORED = (NotSupported, ResourceNotFound, Unauthorized)
+NOT_STORED = (ResourceNotFound, Unauthorized)
 """The errors that a consumer ignores when it registers its pattern subscription with a broker.
 
 The consumer also works unregistered. Unauthorized is included because registering needs a
@@ -79,7 +75,7 @@ class StoredSubscription:
         request = pb.SubscriptionRequest(
             topic=topic.full, subscription=self._name, member=self._member
         )
-        with suppress(NotSupported, SubscriptionNotFound, TopicNotFound, Unauthorized):
+        with suppress(SubscriptionNotFound, TopicNotFound, Unauthorized):
             async with self._checks:
                 reply = await invoke(
                     self._broker_of(topic), "SubscriptionStats", request, pb.SubscriptionStatsReply
@@ -94,7 +90,7 @@ class StoredSubscription:
         request = pb.SubscriberRequest(
             topic=topic.full, subscription=self._name, member=self._member
         )
-        with suppress(NotSupported, SubscriptionNotFound):
+        with suppress(NotSupported, SubscriptionNotFound):  # the former without partitions
             await invoke(self._broker_of(topic), "Unsubscribe", request, pb.DoneReply)
 
     async def seek(

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from magnetar.admin.transport import Transport, invoke
 from magnetar.confluent_prefix import ID_END, schema_id_of
-from magnetar.errors import NotSupported, ResourceNotFound
+from magnetar.errors import ResourceNotFound
 from magnetar.schema import AvroSchema, Schema
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.schemas import schema_of
@@ -45,7 +45,7 @@ class SchemaIds:
             request = pb.GetSchemaByIdRequest(topic=self._topic, schema_id=schema_id)
             try:
                 reply = await invoke(self._transport, "GetSchemaById", request, pb.SchemaReply)
-            except (ResourceNotFound, NotSupported) as error:
+            except ResourceNotFound as error:
                 unknown[schema_id] = str(error)
                 self._misses += 1
             else:

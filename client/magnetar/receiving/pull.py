@@ -354,19 +354,13 @@ class PullConsumer(Closable, Generic[Value]):
             left_ms = round((deadline_s - self._connections.clock.monotonic_s()) * 1000)
             if left_ms <= 0:
                 break
-            found, candidates = await self._wait_for_any(logs, max_messages, max_bytes, left_ms)
-            if found:
-                return found
+            candidates = await self._wait_for_any(logs, max_messages, max_bytes, left_ms)
         return []
 
     async def _wait_for_any(
         self, logs: list[PullLog], max_messages: int, max_bytes: int, wait_ms: int
-    ) -> tuple[list[Message], list[PullLog]]:
-        """Wait until any partition has messages. Return (leased messages, partitions with
-        messages).
-
-        The first list is normally empty, because the requests only wait and lease nothing. Only an
-        older broker leases messages anyway.
+    ) -> list[PullLog]:
+        """Wait until any partition has messages, and return the partitions that do.
 
         The requests must not lease, because all but the first to respond are cancelled. Nobody
         would receive their messages, and the expired leases would count as failures.
@@ -377,30 +371,20 @@ class PullConsumer(Closable, Generic[Value]):
             ): log
             for log in logs
         }
-        arrived: list[list[Message]] = []
         available: list[PullLog] = []
-        failed: BaseException | None = None
         try:
-            while waiting and not arrived and not available and failed is None:
+            while waiting and not available:
                 done, _ = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     log = waiting.pop(task)
-                    if (error := task.exception()) is not None:
-                        failed = error
-                    elif messages := task.result():
-                        arrived.append(messages)
-                    elif log.available:
+                    task.result()
+                    if log.available:
                         available.append(log)
         finally:
-            # Messages that the broker has not sent yet return to it without counting as failed.
             for task in waiting:
                 task.cancel()
             await asyncio.gather(*waiting, return_exceptions=True)
-        for messages in arrived[1:]:
-            await self.give_back(messages)
-        if failed is not None and not arrived:
-            raise failed
-        return arrived[0] if arrived else [], available
+        return available
 
     async def _log_of(self, message: Message | MessageId) -> PullLog:
         message_id = id_of(message)

@@ -117,8 +117,7 @@ class PullLog:
     async def subscribe(self) -> None:
         """Create the subscription if it is missing, without pulling any messages.
 
-        ConsumerBusy, InvalidArgument and Unauthorized are ignored, because older brokers reject
-        this request with them. A real problem of these kinds is still raised by the first pull.
+        ConsumerBusy, InvalidArgument and Unauthorized are left to the first pull to raise.
         """
         opening = self._options.open_request()
         opening.topic = self._topic.full

@@ -195,15 +195,13 @@ class Batch:
         codec: Codec,
         clock: Clock,
         *,
-        counts_delays: bool,
         schema_version: int = NO_SCHEMA_VERSION,
     ) -> bytes:
         """Return the bytes to send. A resend has the same bytes, except for updated delays.
 
-        `counts_delays` says whether the broker accepts relative delays. If so, a `deliver_after`
-        delay is sent as the time that remains. Otherwise it is sent as an absolute time on this
-        machine's clock. `schema_version` can change when the producer reconnects, because
-        another cluster or a re-created topic numbers its schemas differently.
+        A `deliver_after` delay is sent as the time that remains. `schema_version` can change when
+        the producer reconnects, because another cluster or a re-created topic numbers its schemas
+        differently.
         """
         if self.encoded is None:
             payloads, self.payloads = self.payloads, []
@@ -220,7 +218,7 @@ class Batch:
                 columns, self.options = self._columns(), []
                 if columns.deliver_at_ms is not None and min(columns.deliver_at_ms) < 0:
                     self.due_ms = list(columns.deliver_at_ms)
-                    columns.deliver_at_ms = self._delivery_times_ms(clock, counts_delays)
+                    columns.deliver_at_ms = self._delivery_times_ms(clock)
                 if schema_version != NO_SCHEMA_VERSION:
                     columns.schema_versions = [schema_version] * self.count
             self.schema_version = schema_version
@@ -233,9 +231,7 @@ class Batch:
                 columns=columns,
             )
         elif self.due_ms is not None:
-            self.encoded = with_delivery_times(
-                self.encoded, self._delivery_times_ms(clock, counts_delays)
-            )
+            self.encoded = with_delivery_times(self.encoded, self._delivery_times_ms(clock))
         if schema_version != self.schema_version:
             self.encoded = with_schema_version(self.encoded, schema_version)
             self.schema_version = schema_version
@@ -243,7 +239,7 @@ class Batch:
             self.encoded = with_transaction(self.encoded, self.participant.transaction_id)
         return self.encoded
 
-    def _delivery_times_ms(self, clock: Clock, counts_delays: bool) -> list[int]:
+    def _delivery_times_ms(self, clock: Clock) -> list[int]:
         """Return each message's delivery time in the protocol's encoding.
 
         An absolute time is positive, in milliseconds since the epoch. A relative delay is sent as a
@@ -251,14 +247,10 @@ class Batch:
         """
         assert self.due_ms is not None
         monotonic_ms = clock.monotonic_s() * 1000
-        wall_ms = clock.wall_ms()
-        times_ms = []
-        for due_ms in self.due_ms:
-            if due_ms < 0:
-                left_ms = max(ceil(-due_ms - monotonic_ms), 1)
-                due_ms = -left_ms if counts_delays else wall_ms + left_ms
-            times_ms.append(due_ms)
-        return times_ms
+        return [
+            -max(ceil(-due_ms - monotonic_ms), 1) if due_ms < 0 else due_ms
+            for due_ms in self.due_ms
+        ]
 
     def skip_stored(self, last_sequence_id: int) -> bool:
         """Remove the messages up to `last_sequence_id`. Return whether any messages remain."""

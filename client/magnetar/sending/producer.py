@@ -17,7 +17,7 @@ from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.shielded import shield
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
-from magnetar.entry import NO_SCHEMA_VERSION, Attribute, Formats
+from magnetar.entry import NO_SCHEMA_VERSION, Attribute
 from magnetar.enums import ProducerAccessMode
 from magnetar.errors import (
     AlreadyClosed,
@@ -26,7 +26,6 @@ from magnetar.errors import (
     InvalidFrame,
     MagnetarError,
     NotEnoughBookies,
-    NotSupported,
     OperationTimeout,
     ProducerBusy,
     ProducerQueueFull,
@@ -95,7 +94,6 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._properties = dict(properties)
         self._access_mode = access_mode
         self._topic_epoch = 0
-        self._entry_formats = 0
         self._topic_partitions = self._first_partitions = 0
         """The topic's current partition count, and its count when this producer name was first
         used.
@@ -296,10 +294,6 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 time_to_live,
                 priority,
             )
-            if priority:
-                self._require_extended("a priority")
-            if options.attributes:
-                self._require_extended("a binary key")
         if payload is TOMBSTONE:
             options = self._tombstone_options(options)
         if self._waker is not None:
@@ -314,15 +308,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
     def _tombstone_options(self, options: Options | None) -> Options:
         if options is None or options.partition_key is None:
             raise InvalidArgument("a tombstone needs a partition_key, which is the key to delete")
-        self._require_extended("a tombstone")
         return options._replace(attributes=(options.attributes or 0) | Attribute.NULL_VALUE)
-
-    def _require_extended(self, what: str) -> None:
-        if not self._entry_formats & Formats.EXTENDED:
-            raise NotSupported(
-                f"cannot send {what} to {self.topic}: its cluster cannot store it; upgrade all"
-                " servers, and create the producer again ten minutes later"
-            )
 
     async def ready(self) -> None:
         """Wait until the queue has space again after `send` raised `ProducerQueueFull`.
@@ -410,8 +396,6 @@ class Producer(KeptLink, Closable, Generic[Content]):
                 time_to_live,
                 priority,
             )
-            if priority:
-                self._require_extended("a priority")
         with working(transaction, self._connections):
             return await self._add_all(payloads_of(contents, self._schema), options, transaction)
 
@@ -653,12 +637,10 @@ class Producer(KeptLink, Closable, Generic[Content]):
         if not reply.HasField("opened"):
             raise ConnectionFailed("the broker did not confirm the opening of the producer")
         opened = reply.opened
-        self._core.counts_delays = opened.counts_delays
         self._core.stores_duplicates = opened.stores_duplicates
         has_version = opened.HasField("schema_version")
         self._core.schema_version = opened.schema_version if has_version else NO_SCHEMA_VERSION
         self._first_partitions = opened.first_partitions
-        self._entry_formats = opened.entry_formats
         self._core.opened(
             opened.producer_name,
             opened.producer_epoch,

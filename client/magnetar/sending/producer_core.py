@@ -138,10 +138,6 @@ class ProducerCore:
         self._stored_before = -1
         self.producer_name = ""
         self.producer_epoch = 0
-        self.counts_delays = False
-        """Whether the connected broker accepts relative delays, and not only absolute delivery
-        times.
-        """
         self.schema_version = NO_SCHEMA_VERSION
         """The number of the producer's schema in the connected cluster."""
         self.max_message_bytes = 5 << 20
@@ -538,7 +534,6 @@ class ProducerCore:
                 self.producer_name,
                 self._codec,
                 self._clock,
-                counts_delays=self.counts_delays,
                 schema_version=self.schema_version,
             )
             if found and size + len(encoded) > self.limits.frame_bytes:

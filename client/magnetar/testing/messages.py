@@ -64,7 +64,7 @@ def make_message(
         clock, properties, partition_key, ordering_key, event_timestamp, tag=tag, priority=priority
     )
     batch.options.append((0, options))
-    view = EntryView(batch.encode("test", Codec.NONE, clock, counts_delays=False))
+    view = EntryView(batch.encode("test", Codec.NONE, clock))
     entry = ReceivedEntry(
         topic_name=name.full,
         partition=name.partition,

@@ -7,7 +7,6 @@ from functools import partial
 
 from google.protobuf.message import Message
 
-from magnetar.errors import NotSupported
 from magnetar.links.connection import Connections
 from magnetar.links.stream import SERVICE
 from magnetar.topic import TopicName
@@ -78,14 +77,9 @@ class CoordinatorCalls:
         connections = self._connections
         async with connections.any_broker(listed) as (address, channel):
             timeout_s = limit_s(connections.settings.attempt_timeout_s)
-            try:
-                response = await connections.call_on(
-                    channel, address, SERVICE + method, frame, timeout_s
-                )
-            except NotSupported as error:
-                raise NotSupported(
-                    f"cannot use transactions: {address} runs an older release; upgrade all servers"
-                ) from error
+            response = await connections.call_on(
+                channel, address, SERVICE + method, frame, timeout_s
+            )
             reply = reply_of(response)
         connections.brokers.responded(address)
         return reply

@@ -5025,7 +5025,7 @@ class ReplicationStats(_message.Message):
     dropped_messages: _builtins.int
     """Removed by a quota or a truncation before the peer confirmed them."""
     values_status: _builtins.str
-    """For a compacted topic: "COMPARING", "COMPARED", "FAILED" or "UNSUPPORTED"."""
+    """For a compacted topic: "COMPARING", "COMPARED" or "FAILED"."""
     missing_values: _builtins.int
     """Values that the peer lacked in the last comparison, and cannot get."""
     confirmed_offset: _builtins.int
@@ -6699,7 +6699,7 @@ class PeekMessagesRequest(_message.Message):
     """Required for a broadcast group with several members."""
     @_builtins.property
     def after(self) -> _containers.RepeatedCompositeFieldContainer[Global___MessageIdData]:
-        """Start after these messages, one per partition. Brokers up to 0.2 ignore this."""
+        """Start after these messages, one per partition."""
 
     def __init__(
         self,
@@ -8830,37 +8830,6 @@ class TakeOverTopicsReply(_message.Message):
 Global___TakeOverTopicsReply: _TypeAlias = TakeOverTopicsReply  # noqa: Y015
 
 @_typing.final
-class TakeOverTopicRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    BROKER_ID_FIELD_NUMBER: _builtins.int
-    TOPIC_FIELD_NUMBER: _builtins.int
-    OWNER_ADDRESS_FIELD_NUMBER: _builtins.int
-    FORWARDED_FIELD_NUMBER: _builtins.int
-    broker_id: _builtins.str
-    """The broker that must execute the call."""
-    topic: _builtins.str
-    """The full name."""
-    owner_address: _builtins.str
-    """The registered address of the unreachable owner."""
-    forwarded: _builtins.bool
-    def __init__(
-        self,
-        *,
-        broker_id: _builtins.str = ...,
-        topic: _builtins.str = ...,
-        owner_address: _builtins.str = ...,
-        forwarded: _builtins.bool = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broker_id", b"broker_id", "forwarded", b"forwarded", "owner_address", b"owner_address", "topic", b"topic"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___TakeOverTopicRequest: _TypeAlias = TakeOverTopicRequest  # noqa: Y015
-
-@_typing.final
 class MirroredOffset(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9261,27 +9230,21 @@ class MirrorOffsetsReply(_message.Message):
 
     ERROR_FIELD_NUMBER: _builtins.int
     DONE_FIELD_NUMBER: _builtins.int
-    OFFSETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
     def done(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The indexes of the offsets that need not be sent again."""
 
-    @_builtins.property
-    def offsets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """For each of them, the offset from which the group continues."""
-
     def __init__(
         self,
         *,
         error: _broker_pb2.Error | None = ...,
         done: _abc.Iterable[_builtins.int] | None = ...,
-        offsets: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error", "offsets", b"offsets"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["done", b"done", "error", b"error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1481,8 +1481,8 @@ class OpenConsumer(_message.Message):
     layout_epoch: _builtins.int
     """When a reader reconnects, its last ConsumeRequest.layout_epoch."""
     entry_formats: _builtins.int
-    """The batches that the client reads besides version 1, as bits: 1 for version 2, and 2 for those
-    of Pulsar's producers. The broker converts all others.
+    """The batches that the client reads besides version 1, as bits: 1 for version 2, 2 for those of
+    Pulsar's producers, and 4 for Kafka's. The broker refuses a client that lacks one.
     """
     read_compacted: _builtins.bool
     """Deliver only what compaction has kept. For readers, and EXCLUSIVE or FAILOVER consumers."""
@@ -1651,7 +1651,7 @@ class Seek(_message.Message):
     publish_time_ms: _builtins.int
     """Used if positive."""
     exclusive: _builtins.bool
-    """Start after `position`. Older brokers ignore this and start at it."""
+    """Start after `position`."""
     @_builtins.property
     def position(self) -> Global___Position: ...
     def __init__(
@@ -2075,13 +2075,9 @@ class ReceiveRequest(_message.Message):
     s.
     """
     subscribe_only: _builtins.bool
-    """Only create the subscription if it is missing. With max_messages 0, older brokers refuse the
-    request.
-    """
+    """Only create the subscription if it is missing."""
     wait_only: _builtins.bool
-    """Wait for a message, but lease none, and set `available` in the reply. Older brokers ignore this
-    and return messages.
-    """
+    """Wait for a message, but lease none, and set `available` in the reply."""
     lease_id: _builtins.int
     """Labels the leases of this request. See SettleRequest.lease_id."""
     @_builtins.property
@@ -2660,7 +2656,7 @@ class OpenReplication(_message.Message):
     relay: _builtins.bool
     """See OpenProducer.relay."""
     accepts_empty_replies: _builtins.bool
-    """The sender takes an empty reply as the confirmation of one more frame."""
+    """The sender takes an empty reply as the confirmation of one more frame. Required without `values`."""
     @_builtins.property
     def values(self) -> Global___OpenValues:
         """Set if the stream compares the values of a compacted topic, beside the link that carries its

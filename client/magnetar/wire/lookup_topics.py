@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-LOOKUP_TOPICS_FEATURE: Final = "lookup-topics"
 MAX_LOOKUPS: Final = 128
 WAITING_INTERVAL_S: Final = 0.5
 """The interval of a broker's empty frames while a lookup or the opening of a stream takes long."""

@@ -353,7 +353,7 @@ class ReceivedMessage(_message.Message):
     redelivery_count: _builtins.int
     priority: _builtins.int
     offset: _builtins.int
-    """The message's number in its partition. Older brokers omit it."""
+    """The message's number in its partition."""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(

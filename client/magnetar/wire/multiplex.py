@@ -33,9 +33,6 @@ from magnetar.wire.pacing import (
 from magnetar.wire.shared_payloads import MAX_SHARED_BYTES, SharedPayloads, unshared
 from magnetar.wire.stream_runs import ids_in, runs_of
 
-MULTIPLEX_FEATURE: Final = "multiplex"
-MULTIPLEX_REPLICATE_FEATURE: Final = "multiplex-replicate"
-MULTIPLEX_PACING_FEATURE: Final = "multiplex-pacing"
 MAX_STREAMS: Final = 16_384
 WINDOW_BYTES: Final = 4 << 20
 MIN_WINDOW_BYTES: Final = 128 << 10

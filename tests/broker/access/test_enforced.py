@@ -18,6 +18,7 @@ from broker.access.rules import Resource
 from broker.api.requests import SYSTEM, NotPermitted, Principal
 from broker.settings import AccessSettings
 from magnetar import AuthenticationToken, ConsumerType, DeadLetterPolicy
+from magnetar.entry import Formats
 from magnetar.enums import AccessControlMode
 from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from magnetar.runtime.clock import SystemClock
@@ -127,7 +128,9 @@ async def test_a_relay_says_who_asks(
             await produce.write(pb.ProduceRequest(open=opening).SerializeToString())
             assert pb.ProduceReply.FromString(await produce.read()).opened.topic == ORDERS
             consume = channel.stream_stream("/magnetar.v1.Broker/Consume")(metadata=credentials)
-            reading = pb.OpenConsumer(topic=ORDERS, subscription="s", relay=True)
+            reading = pb.OpenConsumer(
+                topic=ORDERS, subscription="s", relay=True, entry_formats=Formats.ALL
+            )
             await consume.write(pb.ConsumeRequest(open=reading).SerializeToString())
             refused = pb.ConsumeReply.FromString(await consume.read()).error
             assert refused.code == pb.UNAUTHORIZED and "role 'app' lacks" in refused.message

@@ -21,7 +21,6 @@ from magnetar.errors import ConsumerBusy, ProducerBusy, Unauthorized
 from magnetar.identity import token_id
 from magnetar.links.credential_retries import CredentialRetries
 from magnetar.links.renewals import Renewals
-from magnetar.receiving.consumer import TopicConsumer
 from magnetar.tokens import Verifier
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.renewal import RENEW_CREDENTIALS
@@ -214,16 +213,7 @@ async def test_a_renewal_that_a_balancer_sends_elsewhere_reaches_the_stream(star
         assert stream.principal.current.credentials.token == new
 
 
-@pytest.fixture(params=["0.2.0", "0.1.0"])
-def release(request, monkeypatch):
-    """The release whose way of opening a consumer is used."""
-    if request.param == "0.1.0":
-        monkeypatch.setattr(
-            TopicConsumer, "_open_request", lambda self: self._options.open_request()
-        )
-
-
-async def test_a_reconnect_for_new_credentials_is_no_failure_of_messages(start, release):
+async def test_a_reconnect_for_new_credentials_is_no_failure_of_messages(start):
     it = await start(renews=False)
     consumer = await it.app.subscribe(
         it.topic,
@@ -257,7 +247,7 @@ async def test_a_revoked_grant_is_no_failure_of_messages(start):
     assert [(await other.receive(WAIT_MS)).redelivery_count for _ in range(2)] == [0, 0]
 
 
-async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start, release):
+async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start):
     it = await start(renews=False)
     await it.app.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
     standby = await it.root.subscribe(it.topic, "s", consumer_type=ConsumerType.Failover)
@@ -267,7 +257,7 @@ async def test_an_idle_active_consumer_stays_active_over_its_reconnect(start, re
     assert picker.is_active(admitted(it.owner)[0].session) and not standby.is_active
 
 
-async def test_a_rival_waits_while_an_exclusive_consumer_reconnects(start, release):
+async def test_a_rival_waits_while_an_exclusive_consumer_reconnects(start):
     it = await start(renews=False)
     await it.app.subscribe(it.topic, "s")
     await it.lapse(OSError("no token yet"))

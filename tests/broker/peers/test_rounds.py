@@ -9,7 +9,6 @@ import pytest
 
 from broker.peers import links, rounds, settings_calls
 from magnetar.admin.acl_values import Acl
-from magnetar.errors import NotSupported
 from metadata.tenants import PolicyRepository
 from tests.broker.peers.calls import PeerCalls
 from tests.broker.peers.sites import sites
@@ -111,13 +110,7 @@ async def test_a_revocation_passes_a_repair_that_is_stuck_in_its_first_batch(cal
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("is_older", [False, True])
-async def test_a_peer_that_loses_the_same_settings_twice_is_repaired(calls, is_older):
-    async def lack_the_call(call):
-        if is_older and call.method == "ExchangeSettings":
-            raise NotSupported("it lacks this call")
-
-    calls.before = lack_the_call
+async def test_a_peer_that_loses_the_same_settings_twice_is_repaired(calls):
     async with sites("east", "west") as (east, west):
         names = await create_shop(east, topics=40)
         for _ in range(2):

@@ -13,7 +13,12 @@ from magnetar.admin.backlog_values import DiscardPreview
 from magnetar.admin.resource_document import Plan, Remark
 from magnetar.admin.topic_values import GroupStats, TopicStats
 from magnetar.cli.admin import policy_discards
-from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported, RequestFailed
+from magnetar.errors import (
+    ConnectionFailed,
+    CorruptRecord,
+    InvalidArgument,
+    RequestFailed,
+)
 from magnetar.sync import Client
 from tests.client.cli.admin_shell import shell
 from tests.client.cli.terminal import terminal
@@ -54,9 +59,9 @@ def backlog(client) -> int:
 
 
 @pytest.fixture
-def older_broker(monkeypatch):
+def failing_count(monkeypatch):
     def unknown(*_, **__):
-        raise NotSupported("it lacks this call")
+        raise CorruptRecord("the topic is damaged")
 
     monkeypatch.setattr(sync.Subscriptions, "preview_discard", unknown)
 
@@ -185,13 +190,12 @@ def test_no_discard_refuses_to_pass_the_messages_that_arrive_meanwhile(orders, s
     assert "arrive meanwhile" in str(error)
 
 
-def test_an_older_broker_gives_an_upper_bound(orders, shell, older_broker):
+def test_a_failed_count_gives_an_upper_bound(orders, shell, failing_count):
     assert "up to 2 messages" in str(shell.error("subscriptions skip orders billing 1"))
     assert "up to 8 messages" in str(shell.error("subscriptions seek orders billing 1h"))
     refusal = shell.error("subscriptions seek orders billing 1h --no-discard --yes")
-    assert isinstance(refusal, NotSupported)
+    assert isinstance(refusal, CorruptRecord)
 
-    shell.text("subscriptions seek orders billing earliest --no-discard --yes")
     assert shell.json("subscriptions seek orders billing latest --yes")["skipped_messages"] is None
     assert backlog(orders) == 0
 

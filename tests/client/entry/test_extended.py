@@ -12,12 +12,9 @@ from magnetar.entry import (
     Attribute,
     Columns,
     EntryView,
-    Formats,
     WireProtocol,
     check,
-    convert,
     encode_batch,
-    formats_needed,
     gather,
     select,
     transaction_of,
@@ -122,22 +119,6 @@ def test_an_encrypted_batch_is_one_opaque_message_that_keeps_its_keys():
 
     assert (view.payloads(), view.batch_group(0)) == ([payload], None)
     assert view.envelope(0, WireProtocol.PULSAR) == metadata.SerializeToString()
-    assert "magnetar.envelope" in EntryView(convert(foreign(metadata, payload), 0)).properties(0)
-
-
-@pytest.mark.parametrize("formats", [0, Formats.EXTENDED])
-def test_a_converted_batch_needs_only_the_readers_formats(formats):
-    stored = foreign(*batch(MESSAGES, compression=2))
-    converted = convert(stored, formats)
-    view = EntryView(converted)
-
-    assert (formats_needed(stored), formats_needed(converted)) == (
-        Formats.EXTENDED | Formats.PULSAR,
-        formats,
-    )
-    assert view.payloads() == [value for value, _ in MESSAGES]
-    assert view.keys() == ["k", "/w==", "/g=="]
-    assert view.properties(1) == ({} if formats else {"magnetar.null_value": "true"})
 
 
 @pytest.mark.parametrize("compression", [1, 2, 3, 4])
@@ -161,4 +142,5 @@ def test_damage_raises_only_invalid_frame(seed):
             damaged[random.randrange(len(damaged))] = random.choice([0, 1, 2, 0x7F, 0xFF])
         with suppress(InvalidFrame):
             EntryView(damaged, verify=False).verify_messages()
-            assert EntryView(convert(damaged, 0)).count == EntryView(damaged, verify=False).count
+            view = EntryView(damaged, verify=False)
+            assert len(view.payloads()) == len(view.keys()) == view.count

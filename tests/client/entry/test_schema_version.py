@@ -8,7 +8,7 @@ def test_a_resent_batch_gets_the_version_of_the_new_connection():
     batch.payloads, batch.options = [b"a" * 99, b"b"], [(1, Options(partition_key="k"))]
 
     for version in (3, 0, NO_SCHEMA_VERSION):
-        encoded = batch.encode("p", Codec.LZ4, clock, counts_delays=True, schema_version=version)
+        encoded = batch.encode("p", Codec.LZ4, clock, schema_version=version)
 
         view = EntryView(encoded)
         assert schema_version_of(encoded) == view.schema_version(1) == version

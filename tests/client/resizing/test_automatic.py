@@ -23,10 +23,8 @@ from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
     MagnetarError,
-    NotSupported,
     ResourceInUse,
 )
-from metadata.levels import AUTOMATIC_RESIZING
 from tenants.policies import TopicPolicies
 from tests.broker.access import guarded
 from tests.broker.cluster.balance.acquainted import acquainted
@@ -582,14 +580,3 @@ async def test_the_command_line_turns_an_inherited_range_off(cluster):
 async def test_a_value_that_is_no_range_is_refused(value):
     with pytest.raises(MagnetarError, match=POLICY):
         TopicPolicies(auto_resize_partitions=value)
-
-
-async def test_the_policy_waits_for_the_end_of_an_upgrade(cluster):
-    await cluster.create(1)
-    for node in cluster.nodes:
-        node.broker.parts.level.hold(AUTOMATIC_RESIZING - 1, 0)
-
-    with pytest.raises(NotSupported, match="during an upgrade"):
-        await cluster.client.admin.policies.set({POLICY: "1-4"}, topic=TOPIC)
-    with pytest.raises(NotSupported, match="older broker"):
-        await make(cluster, Size(1, 0), 2)

@@ -6,12 +6,10 @@ import pytest
 
 from magnetar.errors import (
     InvalidArgument,
-    NotSupported,
     ResourceInUse,
     TopicNotFound,
     TopicTerminated,
 )
-from metadata.levels import RESIZING
 from tests.client.resizing.keyed import TOPIC, partition
 
 
@@ -74,11 +72,3 @@ async def test_grow_removes_no_partitions_of_a_resized_topic(cluster):
 
     assert (grown.partitions, grown.draining_partitions, grown.layout_epoch) == (3, 1, 2)
     assert (await cluster.topics.list("public/default")).topics[0].partitions == 3
-
-
-async def test_a_cluster_with_an_older_broker_does_not_resize(cluster):
-    await cluster.create(2)
-    for node in cluster.nodes:
-        node.broker.parts.level.hold(RESIZING - 1, 0)
-
-    await refused(cluster, NotSupported, "older release", 1)

@@ -8,9 +8,7 @@ from random import Random
 
 import pytest
 
-from broker.service.administration.partitions.resizing import Resizing
 from magnetar import Client
-from magnetar.errors import NotSupported
 from tests.broker.topic.replication import clusters as sites
 from tests.client.resizing.keyed import LIMITS, POLL_S, TOPIC, Cluster, Traffic, consumed, partition
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
@@ -152,22 +150,6 @@ async def test_a_site_keeps_an_empty_partition_while_its_peer_could_send_the_mes
         await traffic.send()
 
         traffic.check(messages + await consumed(consumer, 100))
-
-
-async def test_a_peer_that_cannot_resize_still_gets_every_message(monkeypatch):
-    async def unknown(*_arguments):
-        raise NotSupported("unknown method")
-
-    monkeypatch.setattr(Resizing, "follow_peer", unknown)
-    async with replicated("east", "west", partitions=2) as (east, west):
-        traffic = await east.resizable.traffic()
-        for size in (4, 1):
-            await east.resizable.resize(size)
-            await traffic.send()
-
-        messages = await consumed(await west.client.subscribe(TOPIC, "s"), 200)
-
-        assert len({one.data for one in messages}) == 200
 
 
 @pytest.mark.parametrize("restored", [0, 1])

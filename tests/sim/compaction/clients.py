@@ -13,7 +13,7 @@ from broker.api.requests import (
     OpenConsumer,
 )
 from ledger.position import BEFORE_FIRST
-from magnetar.entry import Attribute, Columns, Formats, encode_batch
+from magnetar.entry import Attribute, Columns, encode_batch
 from magnetar.errors import MagnetarError
 from magnetar.runtime.network import Address
 from tests.sim import messages
@@ -31,7 +31,6 @@ READER = OpenConsumer(
     "",
     initial_position=InitialPosition.EARLIEST,
     durable=False,
-    entry_formats=Formats.ALL,
     read_compacted=True,
 )
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 from google.protobuf.message import Message
 
@@ -17,18 +16,11 @@ from magnetar.admin.codec import fill, read
 from magnetar.admin.transport import Reply, invoke
 from magnetar.admin.values import BrokerLoad
 from magnetar.concurrency.timeouts import timeout_after
-from magnetar.concurrency.together import all_done
-from magnetar.errors import NotOwner, NotSupported, OperationTimeout
+from magnetar.errors import NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
 
-Request = (
-    pb.BrokerRequest
-    | pb.DrainBrokerRequest
-    | pb.MoveTopicRequest
-    | pb.TakeOverTopicRequest
-    | pb.TakeOverTopicsRequest
-)
+Request = pb.BrokerRequest | pb.DrainBrokerRequest | pb.MoveTopicRequest | pb.TakeOverTopicsRequest
 
 
 class BalanceCalls:
@@ -60,13 +52,6 @@ class BalanceCalls:
     @serves(ops.Operation("brokers.move_topic", is_audited=True))
     async def HandOffTopic(self, request: pb.MoveTopicRequest, _: pb.DoneReply) -> None:
         await self._peer(request).hand_off(request.topic, request.target_id)
-
-    @serves(ops.Operation("brokers.move_topic"))
-    async def TakeOverTopic(self, request: pb.TakeOverTopicRequest, _: pb.DoneReply) -> None:
-        if not await self._peer(request).take_over([request.topic], request.owner_address):
-            raise NotOwner(
-                f"this broker does not take {request.topic} over from {request.owner_address}"
-            )
 
     @serves(ops.Operation("brokers.move_topic"))
     async def TakeOverTopics(
@@ -105,25 +90,8 @@ class GrpcPeer:
         request = pb.TakeOverTopicsRequest(
             broker_id=self._id, topics=topics, owner_address=owner_address
         )
-        try:
-            reply = await self._call("TakeOverTopics", request, pb.TakeOverTopicsReply)
-        except NotSupported:  # release 0.4 takes one topic per call
-            return await self._take_over_each(topics, owner_address)
+        reply = await self._call("TakeOverTopics", request, pb.TakeOverTopicsReply)
         return list(reply.topics)
-
-    async def _take_over_each(self, topics: Sequence[str], owner_address: str) -> list[str]:
-        taken: list[str] = []
-
-        async def take_over(topic: str) -> None:
-            request = pb.TakeOverTopicRequest(
-                broker_id=self._id, topic=topic, owner_address=owner_address
-            )
-            with suppress(NotOwner):
-                await self._call("TakeOverTopic", request, pb.DoneReply)
-                taken.append(topic)
-
-        await all_done(map(take_over, topics))
-        return taken
 
     async def _call(
         self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0

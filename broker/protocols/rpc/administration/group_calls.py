@@ -73,9 +73,7 @@ class GroupCalls:
             )
             for one in request.offsets
         ]
-        done = await self._mirror.receive(offsets)
-        reply.done.extend(done)
-        reply.offsets.extend(offsets[index].offset for index in done)  # for release 0.3
+        reply.done.extend(await self._mirror.receive(offsets))
 
     @serves(ops.BETWEEN_BROKERS)
     async def PositionShareGroup(

@@ -154,7 +154,6 @@ class InspectionCalls:
                 "points": chain(*(point[:_POINT_NUMBERS] for point in history.points)),
                 "outcomes": chain(*(point[_POINT_NUMBERS:] for point in history.points)),
             }
-            del fields["has_outcomes"]
             reply.owners.add(**fields)
 
 
@@ -250,7 +249,6 @@ class RemoteInspection:
                 is_loaded=owner.is_loaded,
                 subscribed_ms=owner.subscribed_ms,
                 points=_points_of(owner),
-                has_outcomes=bool(owner.outcomes or not owner.points),
             )
             async for owner in in_turns(reply.owners, TOPICS_PER_TURN)
         ]

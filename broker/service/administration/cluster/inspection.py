@@ -80,8 +80,8 @@ class Inspection(Protocol):
         """List the loaded topics and the broker's share of all topics, without loading any.
 
         `prefix` is "", `TENANT/` or `TENANT/NAMESPACE/`. A topic's full name selects that topic if
-        it is loaded here; release 0.3 then lists nothing. Without `with_queues`, a row may lack
-        `queue`, which costs as much as all its other fields.
+        it is loaded here. Without `with_queues`, a row may lack `queue`, which costs as much as all
+        its other fields.
         """
 
     async def queue_figures(self, prefix: str) -> FiguresReport:

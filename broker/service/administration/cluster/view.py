@@ -91,7 +91,7 @@ class ClusterView:
             members.update(report.group_members)
         if members:
             topics = [one._replace(consumers=one.consumers + members[one.name]) for one in topics]
-        return ClusterUsage(topics, silent.brokers, all(one.complete for one in reports))
+        return ClusterUsage(topics, silent, all(one.complete for one in reports))
 
     @reads("cluster.state")
     async def history(self) -> ClusterHistory:
@@ -140,7 +140,7 @@ class ClusterView:
         # The last step includes the owners' current figures, so that it agrees with the statistics.
         histories = (history.until(now_ms) for history in chain(*reports))
         samples = await sum_of_owners(histories, records, times_ms)
-        return TopicHistory(samples, times_ms, silent.brokers)
+        return TopicHistory(samples, times_ms, silent)
 
     async def _records_of(self, topics: Collection[str]) -> dict[str, AnyTopicRecord]:
         repository = PartitionedTopicRepository(self._store)

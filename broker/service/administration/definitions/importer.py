@@ -26,9 +26,8 @@ from broker.service.administration.definitions.services import Services
 from broker.service.administration.definitions.values import Definitions
 from broker.service.administration.limits import REQUEST_BYTES
 from broker.service.administration.operation import changes, reads
-from magnetar.errors import MagnetarError, NotOwner, NotSupported, ResourceNotFound
+from magnetar.errors import MagnetarError, NotOwner, ResourceNotFound
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
-from metadata.levels import PATTERN_PERMISSIONS
 from serverlib.json_values import parse_json
 
 INCOMPLETE: Final = "the import is incomplete, and it is safe to import again"
@@ -117,11 +116,6 @@ class DefinitionsImporter:
         """
         end_s = self._clock.monotonic_s() + max_s
         try:
-            if self._services.broker.parts.site.level() < PATTERN_PERMISSIONS:
-                raise NotSupported(
-                    "cannot import during an upgrade, because older brokers would ignore policies"
-                    " and permissions; try again ten minutes after all brokers were upgraded"
-                )
             tenant = require_principal().tenant or DEFAULT_TENANT
             max_items = self._services.broker.settings.exchanges.max_items
             definitions = await off_loop(

@@ -160,9 +160,7 @@ class Diagnosis:
     def _of_servers(self, servers: Servers, silent: Silent) -> Iterator[Finding]:
         departures, now_ms = self._broker.departures.all(), self._broker.clock.wall_ms()
         yield from server_rules.of_servers(servers)
-        yield from server_rules.of_brokers(
-            servers.brokers, silent.brokers, silent.outdated, departures, now_ms
-        )
+        yield from server_rules.of_brokers(servers.brokers, silent, departures, now_ms)
         if servers.ledgers is None:
             yield not_checked("the copies of the ledgers", "they are still being counted", NOTE)
 
@@ -172,7 +170,7 @@ class Diagnosis:
         if any(stats.groups for stats in suspects):
             suspects = [*await self._groups.with_members(suspects)]
         is_truncated = any(len(report.topics) >= MAX_SUSPECTS for report in reports)
-        found = self._of_topics(suspects, is_partial=is_truncated or bool(silent.brokers))
+        found = self._of_topics(suspects, is_partial=is_truncated or bool(silent))
         return [finding for finding in found if finding.severity != NOTE]
 
     async def _of_backups(self) -> list[Finding]:

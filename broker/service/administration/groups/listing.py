@@ -144,7 +144,7 @@ class GroupListing:
                     wanted = [one.base.full for one in names if await self._may_have_groups(one)]
                 if wanted:
                     reports, silent = await self._routing.at_every_broker(ask)
-                is_complete = not (wanted and silent.brokers)
+                is_complete = not (wanted and silent)
         known: dict[str, dict[str, GroupStats]] = {}
         for report in (one for each in reports for one in each):
             known.setdefault(report.topic, {}).update((one.name, one) for one in report.groups)

@@ -47,7 +47,6 @@ from magnetar.admin.topic_values import GroupMemberStats, GroupStats
 from magnetar.errors import InvalidTopicName
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
-from metadata.levels import SHARE_GROUPS
 from metadata.share_groups import NO_TOPIC
 from metadata.topics import TopicRecord
 
@@ -126,15 +125,14 @@ class LocalGroups:
                 async for group in _in_turns(coordinator.names)
             ]
             found.append(CoordinatorGroups(name, True, rows))
-        if broker.format_level() >= SHARE_GROUPS:
-            # A topic that has only share groups opens no coordinator until a member arrives.
-            reported = {one.topic for one in found}
-            found += (
-                CoordinatorGroups(topic.name, True, [])
-                for topic in broker.registry.all()
-                if _is_coordinator(topic.name, prefix) and topic.name not in reported
-            )
-            await self._add_share_groups(found, loaded)
+        # A topic that has only share groups opens no coordinator until a member arrives.
+        reported = {one.topic for one in found}
+        found += (
+            CoordinatorGroups(topic.name, True, [])
+            for topic in broker.registry.all()
+            if _is_coordinator(topic.name, prefix) and topic.name not in reported
+        )
+        await self._add_share_groups(found, loaded)
         visibility = Visibility(broker.access)
         if not await visibility.sees_all():
             found = [one._replace(groups=await _visible(one, visibility)) for one in found]

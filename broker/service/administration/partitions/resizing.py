@@ -31,14 +31,12 @@ from broker.service.broker import Broker
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
-    NotSupported,
     ResourceInUse,
     TopicNotFound,
 )
 from magnetar.topic import TopicName
 from metadata.events import Kind
 from metadata.layouts import THIS_CLUSTER, Layout
-from metadata.levels import AUTOMATIC_RESIZING, RESIZING
 from metadata.operations import Operation, OperationKind, OperationRepository
 from metadata.partitioned_topics import (
     PartitionedTopicRecord,
@@ -80,8 +78,8 @@ class Resizing:
     async def resize(self, topic: str, partitions: int, *, only_grow: bool = False) -> None:
         """Change the number of partitions that producers use.
 
-        Raises TopicNotFound, InvalidArgument, TopicTerminated, NotSupported during an upgrade, or
-        ResourceInUse if a client that would not follow uses a partition that is to be removed.
+        Raises TopicNotFound, InvalidArgument, TopicTerminated, or ResourceInUse if a client that
+        would not follow uses a partition that is to be removed.
         """
         check_partitions(partitions)
         record = await self._resizable(topic)
@@ -106,8 +104,6 @@ class Resizing:
 
     async def resize_automatically(self, resize: Resize) -> None:
         """Make the leader's resize. Raises ResourceInUse if it is outdated or would do harm."""
-        if self._broker.format_level() < AUTOMATIC_RESIZING:
-            raise NotSupported("an older broker would not check the clients of its partitions")
 
         async def plan(record: PartitionedTopicRecord, _: Proposal) -> Plan:
             record = await self._current(record)
@@ -180,11 +176,6 @@ class Resizing:
             raise InvalidArgument(
                 f"cannot resize {name.full}: it is not partitioned; create topics with at least one"
                 " partition to resize them later"
-            )
-        if record.layout is None and self._broker.format_level() < RESIZING:
-            raise NotSupported(
-                f"cannot resize {name.full} yet: a broker runs an older release; wait until ten"
-                " minutes after all brokers were upgraded"
             )
         return record
 

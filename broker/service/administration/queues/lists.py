@@ -114,7 +114,7 @@ class QueueLists:
         QUEUE_COLUMNS.check(page)
         namespaces = await self.namespaces(tenant, namespace)
         figures, silent, unanswered = await self._figures(shared_prefix({*namespaces}))
-        topologies, unread = await self._topologies.read(namespaces, _unreachable(silent))
+        topologies, unread = await self._topologies.read(namespaces, {*silent})
         rows: list[_Row] = []
         for name, topology in topologies.items():
             shows = await self._broker.access.topic_filter(
@@ -165,7 +165,7 @@ class QueueLists:
         """Return the namespace and the queue of those of these topics that are queues."""
         topics = {*map(TopicName.parse, names)}
         namespaces = {topic: f"{topic.tenant}/{topic.namespace}" for topic in topics}
-        topologies, _ = await self._topologies.read({*namespaces.values()}, _unreachable(silent))
+        topologies, _ = await self._topologies.read({*namespaces.values()}, {*silent})
         return {
             topic.full: (namespace, queue)
             for topic, namespace in namespaces.items()
@@ -200,10 +200,6 @@ def _queue_of(topology: Topology, topic: TopicName) -> Queue | None:
         if (queue := topology.active(name)) and queue_topic(namespace, queue) == topic:
             return queue
     return None
-
-
-def _unreachable(silent: Silent) -> set[str]:
-    return {*silent.brokers} - silent.outdated
 
 
 def _summary(row: _Row) -> QueueSummary:

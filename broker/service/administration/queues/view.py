@@ -13,7 +13,7 @@ from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
 from broker.features.queues.requests import ExchangeRequests
 from broker.features.queues.routing.names import queue_topic
-from broker.features.queues.routing.values import SUBSCRIPTION, Queue, QueueCounts
+from broker.features.queues.routing.values import Queue, QueueCounts
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S, MAX_CONCURRENT_PARTITIONS
 from broker.service.administration.operation import reads
 from broker.service.administration.queues.exchanges import queue_info
@@ -80,16 +80,8 @@ class QueueView:
             for row in (await owner.inspection.usage(topic)).topics:
                 if row.queue is not None:
                     return row.queue
-            stats = await owner.topics.stats(topic)  # release 0.3 has only these
-            own = [one for one in stats.subscriptions if one.name == SUBSCRIPTION]
-            return QueueUsage(
-                counts.messages,
-                sum(one.unacknowledged_messages for one in own),
-                counts.consumers,
-                stats.incoming,
-                own[0].outgoing if own else stats.outgoing,
-                owner=stats.owner,
-            )
+            # The topic was unloaded after it was counted.
+            return QueueUsage(ready=counts.messages, consumers=counts.consumers)
 
         async with self._requests.in_time():
             return await self._routing.at_owner(queue_topic(namespace, queue), ask)

@@ -15,7 +15,6 @@ from magnetar.admin.resource_document import Document, KeyPath, Stage
 from magnetar.errors import InvalidArgument, NotFound, ResourceNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
-from metadata.levels import ACLS, PATTERN_PERMISSIONS, STORED_USERS
 from metadata.tenants import Grant, NamespaceRecord, NamespaceRepository
 from metadata.users import UserRepository
 from tenants.acls import check_acl, with_acls
@@ -51,7 +50,6 @@ async def _plan_user(draft: Draft, path: KeyPath, name: str, wanted: Document) -
     subject = f"user {name} of {draft.scope}"
     arguments: Document = {"name": name, "tenant": draft.name, "groups": groups}
     if user is None:
-        draft.require_level(STORED_USERS)
         text = f"create {subject}: groups {_listed(groups)}"
         uses = {limit_name("max_users", draft.scope): 1}
         draft.add(path, Stage.USERS, text, call="users.create", uses=uses, **arguments)
@@ -108,7 +106,6 @@ async def _plan_acls(draft: Draft, record: NamespaceRecord) -> None:
     if not added:
         return
     await draft.services.permit(draft.scope, "acls.set")
-    draft.require_level(ACLS)
     with_acls(draft.name, record.acls, [*added])
     shown = "; ".join(
         f"{acl.permission} {acl.principal} {acl.operation} on {acl.pattern_type}"
@@ -232,7 +229,6 @@ async def _plan_patterns(draft: Draft, record: NamespaceRecord) -> None:
             check_permission(patterns)
             await check_holder(draft, patterns.role)
             await draft.services.permit(draft.scope, "permissions.set")
-            draft.require_level(PATTERN_PERMISSIONS)
             added.append(patterns)
             draft.add(
                 path,

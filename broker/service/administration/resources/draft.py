@@ -62,13 +62,6 @@ class Draft:
             )
         )
 
-    def require_level(self, level: int) -> None:
-        if self.services.broker.format_level() < level:
-            raise NotSupported(
-                "older brokers do not support this; try again ten minutes after all brokers were"
-                " upgraded"
-            )
-
 
 def limit_name(limit: str, scope: Resource) -> str:
     """Return the key of a limit in `Plan.room`."""

@@ -29,7 +29,6 @@ from magnetar.admin.resource_document import Plan, Remark, Stage
 from magnetar.admin.values import TenantInfo, TenantUsage
 from magnetar.errors import InvalidArgument, ResourceNotFound
 from magnetar.quantity import plain_number
-from metadata.levels import STORED_PROPERTIES, TENANT_LIMITS
 from tenants.labels import LabelAdministration
 from tenants.permissions import ADMIN, checked_actions
 from tenants.roles import check_roles
@@ -134,7 +133,6 @@ async def _plan_limits(draft: Draft, *, exists: bool) -> None:
             limit = check_limit(name, parse_policy_value(name, text) if value is None else value)
             if limit != stored[name]:
                 await services.permit(draft.scope, "tenants.update")
-                draft.require_level(TENANT_LIMITS)
                 changes[name] = limit
     path = (*draft.path, "limits")
     if changes:
@@ -207,7 +205,6 @@ async def _plan_properties(draft: Draft, *, exists: bool) -> None:
         changes, shown = property_edit(stored, draft.wanted, "namespace")
         if changes:
             await services.permit(draft.scope, "namespaces.update")
-            draft.require_level(STORED_PROPERTIES)
             draft.add(
                 path,
                 Stage.TOPICS,  # a new namespace exists by then

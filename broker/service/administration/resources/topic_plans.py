@@ -32,7 +32,6 @@ from magnetar.admin.resource_document import Document, KeyPath, Remark, Stage
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
-from metadata.levels import RESIZING
 from metadata.partitioned_topics import AnyTopicRecord, PartitionedTopicRecord, check_partitions
 from metadata.topics import TopicRecord
 from tenants.discarding import discard_reasons, drops_backlog
@@ -205,7 +204,6 @@ class _TopicPlan:
         if partition_range(self.after.auto_resize_partitions).highest:
             return  # the file's number is the one with which the topic is created
         check_partitions_keep_order(self.name, self.after, max(partitions, current))
-        self.draft.require_level(RESIZING)
         await services.permit(Resource.of(self.name), "topics.resize")
         first = await find_topic(services, self.name.with_partition(0))
         if isinstance(first, TopicRecord) and first.terminated:

@@ -1,15 +1,14 @@
-"""Finds the users and ACLs that would stop working when a namespace fails over."""
+"""Finds the users that would stop working when a namespace fails over."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
 from broker.peers.directory import PeerDirectory
-from broker.peers.sharing import Sharing
 from magnetar.abridge import quoted
 from magnetar.admin.transport import Transport
 from magnetar.admin.users import Users
-from magnetar.errors import MagnetarError, NotSupported
+from magnetar.errors import MagnetarError
 from tenants.users import UserAdministration
 
 
@@ -20,19 +19,15 @@ class AccessComparison:
         self,
         peers: PeerDirectory,
         users: UserAdministration,
-        sharing: Sharing,
         transport: Callable[[str], Transport],
     ) -> None:
         self._peers = peers
         self._users = users
-        self._sharing = sharing
         self._transport = transport
 
     async def warnings(self, namespace: str, sources: Sequence[str], target: str) -> list[str]:
-        """Describe what the target lacks. Call it after the settings were shared with it."""
+        """Describe what the target lacks."""
         tenant, found = namespace.partition("/")[0], []
-        if self._sharing.ignores_acls(target, namespace):
-            found.append(f"{target} ignores the ACLs of {namespace}, also denials; upgrade it")
         for source in sources:
             try:
                 wanted = await self._names(source, tenant)
@@ -51,7 +46,4 @@ class AccessComparison:
     async def _names(self, cluster: str, tenant: str) -> set[str]:
         if cluster == self._peers.own_name:
             return {*await self._users.list(tenant)}
-        try:
-            return {*await Users(self._transport(cluster)).list(tenant=tenant)}
-        except NotSupported:  # its release has no stored users
-            return set()
+        return {*await Users(self._transport(cluster)).list(tenant=tenant)}

@@ -10,7 +10,6 @@ The state is stored in two namespace policies, so any broker of any cluster can 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
 from broker.peers.sharing import Sharing
@@ -23,7 +22,7 @@ from broker.service.administration.topics.routed import Topics
 from broker.service.broker import Broker
 from broker.topic.replication.layout_order import WAITS_FOR_RESIZE
 from broker.topic.replication.replicator import connecting_to, values_gap
-from broker.topic.replication.value_replicator import COMPARING, UNSUPPORTED
+from broker.topic.replication.value_replicator import COMPARING
 from magnetar.admin.topic_values import FailoverStatus, OriginStats, SubscriptionLag, TopicStats
 from magnetar.admin.transport import Transport
 from magnetar.cluster_names import cluster_names
@@ -54,7 +53,7 @@ class Failover:
         self._sharing = sharing
         self._transport = transport
         self.statistics = FailoverStatistics(broker, topics, transport)
-        self._access = AccessComparison(broker.peers, users, sharing, transport)
+        self._access = AccessComparison(broker.peers, users, transport)
 
     @changes("clusters.failover")
     async def step(self, namespace: str, target: str, *, force: bool) -> FailoverStatus:
@@ -319,14 +318,8 @@ def _gaps(topic: TopicStats) -> Iterator[str]:
     for link in topic.replication:
         if link.dropped_messages:
             yield f"messages removed before {link.cluster} got them: {link.dropped_messages:,}"
-        is_older = _is_compacted(topic) and not link.values_status
-        values = values_gap(replace(link, values_status=UNSUPPORTED) if is_older else link)
-        yield from filter(None, dict.fromkeys((link.waiting, values)))
-
-
-def _is_compacted(topic: TopicStats) -> bool:
-    stats = topic.compaction
-    return stats is not None and bool(stats.messages or stats.uncompacted_bytes)
+        # Release 0.6 repeats the gap in `waiting`.
+        yield from filter(None, dict.fromkeys((link.waiting, values_gap(link))))
 
 
 def _complete_until(source: str, topics: Sequence[TopicStats]) -> OriginStats:

@@ -1,13 +1,12 @@
 """Reads the statistics of a namespace's replicated topics, here or at a peer, for a failover.
 
-A peer returns a page of topics for each call. One of release 0.5 or older needs a call per topic.
+A peer returns a page of topics for each call.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import suppress
 from typing import Final
 
 from broker.service.administration.limits import PAGE_ITEMS_MAX
@@ -17,7 +16,7 @@ from magnetar.admin.codec import fill, read
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 from magnetar.admin.topics import Topics as RemoteTopics
 from magnetar.admin.transport import Transport, invoke
-from magnetar.errors import NotSupported, TopicNotFound
+from magnetar.errors import TopicNotFound
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 
@@ -44,11 +43,12 @@ class FailoverStatistics:
         """
         clusters = {cluster, target}
         if cluster == self._peers.own_name:
-            return await self._one_by_one(self._topics, namespace, clusters)
-        transport = self._transport(cluster)
-        with suppress(NotSupported):
-            return await self._in_pages(transport, namespace, clusters)
-        return await self._one_by_one(RemoteTopics(transport), namespace, clusters)
+            return [
+                stats
+                async for names in _names(self._topics, namespace, page="")
+                for stats in await self._of_topics(self._topics, names, clusters)
+            ]
+        return await self._in_pages(self._transport(cluster), namespace, clusters)
 
     async def respond(self, request: pb.FailoverStatsRequest, reply: pb.FailoverStatsReply) -> None:
         """Write one page of statistics to the reply for a peer."""
@@ -83,15 +83,6 @@ class FailoverStatistics:
                 return found
             request.page = reply.next_page
 
-    async def _one_by_one(
-        self, topics: Topics | RemoteTopics, namespace: str, clusters: Collection[str]
-    ) -> list[TopicStats]:
-        return [
-            stats
-            async for names in _names(topics, namespace, page="")
-            for stats in await self._of_topics(topics, names, clusters)
-        ]
-
     async def _of_topics(
         self, topics: Topics | RemoteTopics, names: Sequence[str], clusters: Collection[str]
     ) -> list[TopicStats]:
@@ -111,9 +102,7 @@ class FailoverStatistics:
         return len(listed) > 1 and {*clusters} <= {*listed}
 
 
-async def _names(
-    topics: Topics | RemoteTopics, namespace: str, page: str
-) -> AsyncIterator[Sequence[str]]:
+async def _names(topics: Topics, namespace: str, page: str) -> AsyncIterator[Sequence[str]]:
     """Yield the persistent topics after the name `page`, in order and some at a time."""
     while True:
         listed = await topics.list(

@@ -35,8 +35,6 @@ MAX_ROWS: Final = 20_000
 """The number of rows with a backlog that one broker contributes. It keeps the largest."""
 MAX_CAUGHT_UP_ROWS: Final = 2_000
 """The number of rows without a backlog that it adds. It keeps the busiest."""
-OUTDATED: Final = "it runs release 0.4 or older, which lacks this call; upgrade it"
-WITHOUT_LAG: Final = "it runs release 0.5 or older, which reports no groups and rates; upgrade it"
 TOO_MANY_CAUGHT_UP: Final = "it sent only the busiest of those without a backlog; search"
 _UNKNOWN: Final = Lag()
 
@@ -109,13 +107,10 @@ class BacklogListing:
             part = await cast(Admin, broker).subscriptions.backlogs(
                 tenant=tenant, namespace=namespace, page=page, include_all=True
             )
-            if any(row.lag is None for row in part.subscriptions):
-                reasons = {name: WITHOUT_LAG, **part.page.unanswered}
-                part = replace(part, page=replace(part.page, unanswered=reasons))
             return _relevant(part, include_all)
 
         parts, silent = await self._routing.at_every_broker(part_of)
-        unanswered = reasons_of(silent) | dict.fromkeys(silent.outdated, OUTDATED)
+        unanswered = reasons_of(silent)
         for part in parts:
             unanswered.update(part.page.unanswered)
         summed = await _summed(parts)
@@ -204,8 +199,8 @@ def _may_be_queue(row: SubscriptionBacklog) -> bool:
 
 
 def _relevant(part: BacklogList, include_all: bool) -> BacklogList:
-    """Remove the warnings that concern only the rows of `include_all`, unless that is set."""
-    ignored = () if include_all else (WITHOUT_LAG, TOO_MANY_CAUGHT_UP)
+    """Remove the warning that concerns only the rows of `include_all`, unless that is set."""
+    ignored = () if include_all else (TOO_MANY_CAUGHT_UP,)
     reasons = {name: why for name, why in part.page.unanswered.items() if why not in ignored}
     return replace(part, page=replace(part.page, unanswered=reasons))
 

@@ -15,10 +15,8 @@ from broker.topic.subscriptions.cleared_subscriptions import fired_places
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from ledger.position import Position
-from magnetar.errors import NotSupported
 from magnetar.ids import EntryId, LedgerId
 from magnetar.topic import TopicName
-from metadata.levels import CLEARED_DELAYED
 from metadata.operations import Targets
 from tenants.resolver import PolicyResolver
 
@@ -42,17 +40,12 @@ TO_END: Final = SEPARATOR + "end"
 
 
 async def clearing_targets(topic: Topic, resolver: PolicyResolver) -> Targets:
-    """Return what clearing a backlog would drop now. Raises NotSupported during an upgrade."""
+    """Return what clearing a backlog would drop now."""
     # A change of the policy may not have reached the loaded topic yet.
     policies = await resolver.resolve(TopicName.parse(topic.name))
     targets = {"": topic.log.end_ordinal}
     if not (policies.clear_backlog_drops_delayed and topic.schedule.unlogged):
         return targets
-    if topic.state.level() < CLEARED_DELAYED:
-        raise NotSupported(
-            f"cannot drop the delayed messages of {topic.name} during an upgrade; try again ten"
-            " minutes after all brokers were upgraded"
-        )
     last = topic.state.schedule.position
     waiting = _Waiting(
         ledger_id=last.ledger_id,

@@ -14,7 +14,6 @@ from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.routing import Routing
 from broker.service.administration.subscriptions.discard_preview import sum_of_previews
-from broker.service.administration.subscriptions.local import has_consumers
 from broker.service.administration.subscriptions.subscribing import Subscribing
 from broker.service.administration.topics.merging import sum_of_partitions
 from broker.topic.state.subscription_name import SEPARATOR
@@ -119,10 +118,6 @@ class Subscriptions:
                 ),
             )
             return
-        if not force and len(await self._routing.names(topic)) > 1:
-            stats = await self.stats(topic, subscription, member=member)
-            if stats.consumers:
-                raise has_consumers(topic, subscription, len(stats.consumers))
         await self._routing.at_subscribed_partitions(
             topic,
             lambda owner, name: owner.subscriptions.delete(

@@ -71,8 +71,7 @@ class Subscribing:
         """Delete the subscription from all partitions, at the request of a connected consumer.
 
         Raises ConsumerBusy if other consumers use the subscription. Raises NotSupported if the
-        partitions cannot be changed together; the consumer must then unsubscribe from each
-        partition separately.
+        topic is not partitioned; the consumer must then unsubscribe on its own stream.
         """
         whole = await self._operations.topic(topic)
         if whole is None:

@@ -27,7 +27,6 @@ from broker.topic.topic import Topic
 from magnetar.errors import MagnetarError, NotFound, ResourceInUse
 from magnetar.topic import TopicName
 from metadata.activity import KEPT
-from metadata.levels import INACTIVITY
 from metadata.operations import OperationKind, Targets
 from metadata.partitioned_topics import PartitionedTopicRecord, PartitionedTopicRepository
 from metadata.store import MetadataStore
@@ -87,7 +86,7 @@ class ExpiryScanner:
         job = self._broker.parts.background.begin()
         async for name in self._with_policy():
             await job.step()
-            if not self._broker.serving or self._broker.parts.site.level() < INACTIVITY:
+            if not self._broker.serving:
                 return
             try:
                 with acting_as(SYSTEM):

@@ -12,7 +12,7 @@ from broker.service.administration.operation import changes, reads
 from broker.service.administration.partitions.operation_values import Proposal
 from broker.service.administration.partitions.partitioned_operations import PartitionedOperations
 from broker.service.administration.partitions.resizing import Resizing
-from broker.service.administration.routing import Routing, Work
+from broker.service.administration.routing import Routing
 from broker.service.administration.schedule.routed import Schedule
 from broker.service.administration.subscriptions.routed import Subscriptions
 from broker.service.administration.subscriptions.subscribing import Subscribing
@@ -22,7 +22,6 @@ from broker.service.administration.topics.merging import sum_of_topics
 from broker.topic.schedule.remaining import delayed_messages_error
 from magnetar.admin.optional_names import LEFT_OUT
 from magnetar.admin.topic_values import SpaceReport, StoredMessage, TopicInfo, TopicPage, TopicStats
-from magnetar.admin.topics import MAX_UINT64
 from magnetar.errors import InvalidArgument, ResourceInUse
 from magnetar.message_id import MessageId
 from magnetar.topic import TopicName
@@ -92,11 +91,9 @@ class Topics:
         if name.persistent and await self._catalog.is_resized(name):
             await self._resizing.resize(topic, partitions, only_grow=True)
             return await self.get(topic)
-        if 0 < await self._catalog.partitions_of(name) < partitions:
-            if (whole := await self._operations.topic(topic)) is not None:
-                await self._subscribing.before_growth(whole)
-            else:
-                _refuse_growth_during_upgrade(await self._stats_of_owners(topic))
+        grows = 0 < await self._catalog.partitions_of(name) < partitions
+        if grows and (whole := await self._operations.topic(topic)) is not None:
+            await self._subscribing.before_growth(whole)
         return await self._catalog.grow(topic, partitions)
 
     @changes("topics.resize")
@@ -136,7 +133,7 @@ class Topics:
                 include_internal=include_internal,
             )
         )
-        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent.brokers)
+        return replace(joined([*in_memory, stored], page_size), unreachable_brokers=silent)
 
     @reads("topics.get")
     async def get(self, topic: str) -> TopicInfo:
@@ -164,12 +161,6 @@ class Topics:
         if (whole := await self._operations.topic(topic)) is not None:
             await self._operations.run(whole, Proposal(kind=OperationKind.TERMINATE))
             return await Messages(self._routing).last_ids(topic)
-        if len(await self._routing.names(topic)) > 1:
-            stats = await self._stats_of_owners(topic)
-            if stats.scheduled_messages:
-                raise delayed_messages_error(
-                    stats.topic, stats.scheduled_messages, "terminate it after that"
-                )
         found = await self._routing.at_all_partitions(
             topic, lambda owner, name: owner.topics.terminate(name)
         )
@@ -189,16 +180,14 @@ class Topics:
     @changes("topics.forget_producers")
     async def forget_producers(self, topic: str, idle_ms: int, *, prefix: str = "") -> int:
         """Forget idle producer names, and return their highest number in any partition."""
-
-        def forget(min_idle_ms: int) -> Work[int]:
-            return lambda owner, name: owner.topics.forget_producers(
-                name, min_idle_ms, prefix=prefix or LEFT_OUT
-            )
-
-        if len(await self._routing.names(topic)) > 1:
-            # No name is that old. An owner of an older release refuses before anything has changed.
-            await self._routing.at_partitions(topic, forget(MAX_UINT64), lambda: 0)
-        return max(await self._routing.at_used_partitions(topic, forget(idle_ms), lambda _: 0))
+        forgotten = await self._routing.at_used_partitions(
+            topic,
+            lambda owner, name: owner.topics.forget_producers(
+                name, idle_ms, prefix=prefix or LEFT_OUT
+            ),
+            lambda _: 0,
+        )
+        return max(forgotten)
 
     @changes("topics.compact")
     async def compact(self, topic: str) -> None:
@@ -306,21 +295,6 @@ class Topics:
             store_only_bytes=sum(one.store_only_bytes for one in found),
             running_backup=backup_id,
         )
-
-
-def _refuse_growth_during_upgrade(stats: TopicStats) -> None:
-    """Raise ResourceInUse if any subscription of the topic has no connected consumer.
-
-    Call this before adding partitions during a rolling upgrade from release 0.2. In that release,
-    only a connected consumer extends a subscription to new partitions.
-    """
-    for one in stats.subscriptions:
-        if not one.consumers:
-            raise ResourceInUse(
-                f"cannot add partitions to {stats.topic} during an upgrade: subscription"
-                f" {one.name!r} has no consumer and would miss the new partitions; connect a"
-                " consumer, or wait until ten minutes after all brokers were upgraded"
-            )
 
 
 def _refuse_if_used(stats: TopicStats) -> None:

@@ -105,7 +105,7 @@ class TopicUsers:
         reports, silent = await self._routing.at_every_broker(
             lambda owner, _: owner.inspection.usage("", with_queues=False)
         )
-        _require_all(silent.brokers)
+        _require_all(silent)
         sources: dict[str, str] = {}
         async for usage in in_turns([row for report in reports for row in report.topics]):
             source = TopicName.parse(usage.name)
@@ -138,7 +138,7 @@ class TopicUsers:
         reports, silent = await self._routing.at_every_broker(
             lambda owner, _: owner.inspection.groups.coordinated(f"{tenant}/{namespace}/")
         )
-        _require_all(silent.brokers)
+        _require_all(silent)
         if problem := next((report.problem for report in reports if report.problem), ""):
             raise ConnectionFailed(f"a broker cannot list its consumer groups yet: {problem}")
         groups: dict[str, str] = {}

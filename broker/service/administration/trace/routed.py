@@ -6,7 +6,6 @@ from dataclasses import replace
 from typing import Final
 
 from broker.api.single_ids import stored_place
-from broker.cluster.leaders import Leaders
 from broker.service.administration.cluster.inspection import OwnerTrace
 from broker.service.administration.limits import PAYLOAD_BYTES
 from broker.service.administration.operation import reads
@@ -24,7 +23,6 @@ from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.scheduled_id import ScheduledId
 from magnetar.topic import TopicName
-from metadata.levels import FEATURE_TRACES
 
 DEAD_LETTERS_S: Final = 3.0
 """How long one trace searches dead-letter topics."""
@@ -39,10 +37,8 @@ class RoutedTrace:
         routing: Routing,
         catalog: AdministeredCatalog,
         search: TopicSearch,
-        leaders: Leaders,
         clock: Clock,
     ) -> None:
-        self._leaders = leaders
         self._routing = routing
         self._catalog = catalog
         self._search = search
@@ -68,13 +64,6 @@ class RoutedTrace:
                 f"message {message_id} of {name.full} never existed, or it was deleted after every"
                 " subscription had acknowledged it"
             )
-        owner = await self._leaders.leader_of(name) if trace.state == "stored" else None
-        if owner is not None and owner.level < FEATURE_TRACES:
-            warning = (
-                f"groups, MQTT sessions and copies in queues are missing: broker {owner.broker_id}"
-                " runs release 0.3 or older; upgrade it"
-            )
-            trace = replace(trace, warnings=(*trace.warnings, warning))
         return await ExchangeTrace(self._search, self._of_copy, self._clock).completed(
             trace, targets
         )

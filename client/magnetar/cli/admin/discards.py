@@ -45,7 +45,7 @@ Counter = Callable[[], Count | int]
 def count(counter: Counter, *, at_most: Callable[[], int] | None = None) -> Count:
     """Count messages. Raises ConnectionFailed if no broker is reachable, and no other error.
 
-    `at_most` gives an upper bound if the count fails, as it does at an older broker.
+    `at_most` gives an upper bound if the count fails.
     """
     try:
         found = counter()

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from magnetar.admin.exchange_values import QueueDefaults, QueueList, QueuePolicy, QueueSummary
-from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageInfo, PageRequest
+from magnetar.admin.pages import MAX_LIMIT, MAX_OFFSET, PageRequest
 from magnetar.cli.admin.arguments import Arguments, NamespaceOption, Yes, administration
 from magnetar.cli.admin.discards import (
     confirm_discard,
@@ -33,7 +33,6 @@ from magnetar.cli.printing import (
     table,
     when,
 )
-from magnetar.errors import NotSupported
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
@@ -74,12 +73,7 @@ def list_queues(
     if all_namespaces or (tenant and namespace == "public/default"):
         namespace = ""
     with administration(url) as admin:
-        try:
-            found = admin.queues.summaries(tenant=tenant, namespace=namespace, page=page)
-        except NotSupported:
-            if not namespace or page != PageRequest(limit=MAX_LIMIT):
-                raise
-            found = _without_figures(admin, namespace)
+        found = admin.queues.summaries(tenant=tenant, namespace=namespace, page=page)
         if limit is None:
             found = _with_following(admin, found, page, tenant, namespace)
     if output.structured:
@@ -87,13 +81,6 @@ def list_queues(
     else:
         table((_row(one, with_namespace=not namespace) for one in found.queues), "no queues")
     note_on(found.page, offset, len(found.queues))
-
-
-def _without_figures(admin: Admin, namespace: str) -> QueueList:
-    """List a namespace's queues with the call that release 0.3 has."""
-    queues = admin.queues.list(namespace=namespace)
-    rows = tuple(QueueSummary(**asdict(one), namespace=namespace) for one in queues)
-    return QueueList(rows, PageInfo(len(rows), len(rows)))
 
 
 def _with_following(
@@ -108,8 +95,8 @@ def _with_following(
         )
         rows |= {(one.namespace, one.name): one for one in more.queues}
     if namespace and page == PageRequest(limit=MAX_LIMIT) and end < first.page.matching:
-        for one in _without_figures(admin, namespace).queues:
-            rows.setdefault((namespace, one.name), one)
+        for one in admin.queues.list(namespace=namespace):
+            rows.setdefault((namespace, one.name), QueueSummary(**asdict(one), namespace=namespace))
     return QueueList(tuple(rows.values()), first.page)
 
 

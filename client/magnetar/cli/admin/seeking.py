@@ -10,7 +10,7 @@ from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, upper
 from magnetar.cli.connected import now_ms
 from magnetar.cli.printing import counted
 from magnetar.enums import InitialPosition
-from magnetar.errors import InvalidArgument, MagnetarError, NotSupported
+from magnetar.errors import InvalidArgument, MagnetarError
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
@@ -20,7 +20,7 @@ _RETENTION: Final = "the policy retention_minutes keeps consumed ones for a repl
 
 
 class SeekEffect(NamedTuple):
-    """The messages that a seek discards and repeats. An older broker does not count the latter."""
+    """The messages that a seek discards and repeats. The latter is None if counting failed."""
 
     discarded: Count
     repeated: int | None
@@ -48,7 +48,7 @@ class Seek:
             )
             effect = SeekEffect(Count(found.skipped_messages), found.repeated_messages)
         except MagnetarError as error:
-            if is_unreachable(error) or (no_discard and not isinstance(error, NotSupported)):
+            if no_discard or is_unreachable(error):
                 raise
             effect = SeekEffect(upper_bound(self._most_discarded), None)
         if no_discard:
@@ -62,11 +62,6 @@ class Seek:
         return 0 if self.place is InitialPosition.Earliest else backlog_of(stats)
 
     def _refuse_to_discard(self, effect: SeekEffect) -> None:
-        if effect.discarded.exact is None:
-            raise NotSupported(
-                f"--no-discard refuses this seek: it {effect}, and a broker of an older release"
-                " cannot count them exactly; upgrade it, or seek to earliest"
-            )
         if effect.discarded.messages:
             raise InvalidArgument(
                 f"--no-discard refuses this seek: it discards {effect.discarded} of the backlog;"

@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 import typer
 
-from magnetar.errors import NotSupported
-
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
     from magnetar.admin.topic_values import StoredMessage
@@ -28,13 +26,7 @@ def peeked(
     last = {one.partition: one for one in sorted(after)}
     while True:
         wanted = min(count + 1, PAGE_MESSAGES)
-        try:
-            page = admin.subscriptions.peek(topic, subscription, wanted, after=[*last.values()])
-        except NotSupported as error:
-            if after or not last:
-                raise
-            typer.echo(f"there may be more, but {error}", err=True)
-            return
+        page = admin.subscriptions.peek(topic, subscription, wanted, after=[*last.values()])
         for message in page[:count]:
             _advance(last, message.message_id)
             yield message

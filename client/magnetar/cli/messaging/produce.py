@@ -23,7 +23,6 @@ from magnetar.cli.parsing.units import in_unit
 from magnetar.errors import (
     InvalidArgument,
     MessageTooLarge,
-    NotSupported,
     ResourceNotFound,
     Unauthorized,
 )
@@ -226,7 +225,7 @@ def produce(
 def _has_binary_schema(client: Client, topic: str) -> bool:
     try:
         return schema_info.is_binary(client.admin.schemas.list(topic))
-    except (NotSupported, ResourceNotFound, Unauthorized):
+    except (ResourceNotFound, Unauthorized):
         return False
 
 

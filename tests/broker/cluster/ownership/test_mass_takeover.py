@@ -13,7 +13,6 @@ from broker.api.requests import SYSTEM
 from broker.cluster.balance.balancer import Balancer
 from broker.cluster.ownership.ownership import ProbeResult, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
-from broker.protocols.rpc.administration.balance_calls import BalanceCalls
 from broker.settings import BrokerLimits
 from magnetar import AuthenticationToken, Client
 from magnetar.errors import NotSupported
@@ -68,7 +67,7 @@ async def test_connections_and_concurrent_loads_do_not_grow_with_the_topics(tmp_
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("trouble", ["none", "dead", "release 0.3", "release 0.4", "hangs"])
+@pytest.mark.parametrize("trouble", ["none", "dead", "refuses", "hangs"])
 async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_registered(
     tmp_path, monkeypatch, trouble
 ):
@@ -76,18 +75,13 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
     last, take_over = survivors[-1], Balancer.take_over
 
     async def troubled(balancer, topics, owner_address):
-        if balancer._broker_id == last and trouble == "release 0.3":
+        if balancer._broker_id == last and trouble == "refuses":
             raise NotSupported("no such call")
         if balancer._broker_id == last and trouble == "hangs":
             await asyncio.Event().wait()
         return await take_over(balancer, topics, owner_address)
 
-    async def unknown_call(*_):
-        raise NotSupported("no such call")
-
     monkeypatch.setattr(Balancer, "take_over", troubled)
-    if trouble == "release 0.4":
-        monkeypatch.setattr(BalanceCalls, "TakeOverTopics", unknown_call)
     if trouble != "hangs":
         monkeypatch.setattr("broker.cluster.ownership.ownership.DELEGATION_TIMEOUT_S", 60)
     async with (
@@ -111,7 +105,7 @@ async def test_the_survivors_share_the_topics_of_an_owner_that_is_still_register
         await asyncio.gather(*(one.send(b"again") for one in producers))
 
         shares = [len(cluster.brokers[name].broker.registry) for name in survivors]
-        if trouble in ("none", "release 0.4"):
+        if trouble == "none":
             assert min(shares) >= len(topics) // 6
         elif trouble != "dead":
             assert shares[-1] == 0

@@ -8,7 +8,6 @@ from broker.api.requests import SYSTEM, InitialPosition, MessagePosition, Subscr
 from broker.service.administration.messages.stored_messages import message_at, peek
 from broker.settings import BrokerLimits
 from broker.topic.retention.truncation import close_ledgers
-from magnetar.entry import Formats, parse_header, parse_prefix
 from magnetar.errors import MessageNotFound, NotSupported, TransactionAborted
 from tenants.policies import TopicPolicies
 from tests.broker.features.transactions.conftest import (
@@ -93,17 +92,6 @@ async def test_a_subscription_at_the_latest_position_gets_a_whole_open_transacti
     await transaction.commit()
 
     assert await late.receive(2) == [b"a", b"b"]
-
-
-async def test_a_client_of_an_older_release_gets_version_1(node):
-    old = await Subscriber.open(node, entry_formats=0)
-    new = await Subscriber.open(node, "new", entry_formats=Formats.ALL)
-    transaction = await Transaction.begin(node)
-    await transaction.send(b"a")
-    await transaction.commit()
-
-    assert await old.receive(1) == await new.receive(1) == [b"a"]
-    assert parse_header(parse_prefix(old.deliveries[0].entry)[1]).flags <= 0xFFFF
 
 
 async def test_peeking_and_getting_show_neither_open_nor_aborted_messages(node):

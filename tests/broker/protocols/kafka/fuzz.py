@@ -29,7 +29,7 @@ from broker.protocols.kafka.inbound import check_header, check_records
 from broker.protocols.kafka.outbound import batch_of
 from broker.topic.fetching.fetcher import Fetched
 from broker.topic.log.stored_entry import StoredEntry
-from magnetar.entry import EntryView, Prefix, check, convert, encode_prefix, kafka
+from magnetar.entry import EntryView, Prefix, check, encode_prefix, kafka, select
 from magnetar.entry.compression import XERIAL_MAGIC
 from magnetar.errors import InvalidFrame
 from tests.broker.protocols.pulsar.fuzz import damage
@@ -118,7 +118,7 @@ def _batch(random: Random) -> None:
         stored = checked.encode("p", None)[0]
         check(stored)
         EntryView(stored).verify_messages()
-        for one in (stored, convert(stored, 0), convert(stored, 1)):
+        for one in (stored, select(EntryView(stored), range(checked.records))):
             entry = StoredEntry(1, 1, 0, checked.records, 0, encode_prefix(Prefix(1, 1, 0)) + one)
             assert len(wire.values_in(b"".join(batch_of(Fetched(entry))))) == checked.records
     except InvalidFrame as error:

@@ -12,11 +12,9 @@ from broker.features.groups.coordinator import topic_of
 from broker.features.groups.feature import Groups, group_backlogs
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import commits, groups
-from broker.topic.replication.replica import Replica
 from broker.topic.topic import Topic
 from magnetar.cli.admin.topic_report import report
 from magnetar.topic import TopicName
-from metadata.levels import REPLICATED_GROUPS
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import RawClient, connected
 from tests.broker.protocols.kafka.sharing import take
@@ -525,28 +523,6 @@ async def test_groups_are_replicated_from_when_the_policy_is_set():
         await east.cluster.set(replicate_subscriptions=True)
 
         await eventually(west.offset, 2)
-
-
-async def test_an_older_peer_gets_the_groups_once_it_is_upgraded(sites, monkeypatch):
-    east, west = sites
-    replica: Replica = (await west.topic()).replication._replica
-    with monkeypatch.context() as patch:
-        patch.setattr(replica.site, "level", lambda: REPLICATED_GROUPS - 1)
-        await (await west.topic()).maintain()
-        await east.produce("abc")
-        await east.commit(2)
-        await settle(east, west)
-
-        async def failover():
-            status = await east.admin.clusters.failover("public/default", "west")
-            return not status.waiting and status.gaps
-
-        await eventually(failover)
-        assert any("consumer groups are not replicated" in gap for gap in await failover())
-        assert not (await west.topic()).state.replication.shared
-
-    await (await west.topic()).maintain()
-    await eventually(west.offset, 2)
 
 
 async def test_the_command_line_shows_the_lag_at_the_standby(sites, capsys):

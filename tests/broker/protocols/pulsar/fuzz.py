@@ -19,7 +19,7 @@ from broker.protocols.pulsar.frames import FrameReader, encode
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, start_position
 from broker.protocols.pulsar.outbound import batches_of
-from magnetar.entry import EntryView, Prefix, check, convert, encode_prefix
+from magnetar.entry import EntryView, Prefix, check, encode_prefix, select
 from magnetar.entry.chunks import chunk_of, join_chunks
 from magnetar.errors import InvalidArgument, InvalidFrame, NotSupported
 from tests.client.entry.pulsar_batches import batch, framed, single
@@ -84,7 +84,7 @@ def pass_on(sent: memoryview, random: Random) -> str:
     view.keys()
     skip = (random.getrandbits(count) & ~1).to_bytes(count // 8 + 1, "little")
     try:
-        for one in (stored, convert(stored, 0), convert(stored, 1)):
+        for one in (stored, select(view, range(view.count))):
             delivery = Delivery(1, 2, encode_prefix(Prefix(1, 1, 0)) + one, skip, 0, 0)
             assert batches_of(delivery, may_split=random.random() < 0.5, max_bytes=100)
         if chunk is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from base64 import b64encode
 from collections import Counter
 from random import Random
 
@@ -15,9 +16,9 @@ from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
 from broker.protocols.pulsar.outbound import PartForm, batches_of
 from broker.topic.publishing.unordered_ids import UnorderedIds
 from broker.topic.state.deduplication import Source
-from magnetar.entry import Columns, EntryView, Prefix, convert, encode_batch, encode_prefix
+from magnetar.entry import Columns, EntryView, Prefix, encode_batch, encode_prefix
 from tests.broker.protocols.pulsar.fuzz import run_seed
-from tests.client.entry.pulsar_batches import batch, foreign
+from tests.client.entry.pulsar_batches import batch
 
 SEEDS = range(20)
 
@@ -102,9 +103,13 @@ def test_a_part_of_an_encrypted_batch_does_not_select_its_offset():
     ]
 
 
-def test_an_encrypted_batch_survives_a_site_of_an_older_release():
+def test_an_encrypted_batch_that_a_site_has_stored_in_version_1_keeps_its_metadata():
     metadata, payload = batch([(b"a", {}), (b"b", {})], encryption_keys=[b"key"])
-    entry = encode_prefix(Prefix(1, 1, 0)) + convert(foreign(metadata, payload), 0)
+    properties = {"magnetar.envelope": b64encode(b"\1" + metadata.SerializeToString()).decode()}
+    stored = encode_batch(
+        "p", 0, [payload], publish_time_ms=1, columns=Columns(properties=[properties]), derived=True
+    )
+    entry = encode_prefix(Prefix(1, 1, 0)) + stored
 
     [one] = batches_of(Delivery(1, 2, entry, b"", 0, 0), may_split=False, max_bytes=1 << 20)
 

@@ -9,6 +9,7 @@ from typing import Any
 import grpc
 
 from magnetar import Client, ProducerAccessMode
+from magnetar.entry import Formats
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
 from tests.broker.served import RawStream, served
@@ -32,7 +33,12 @@ async def test_streams_are_never_idle() -> None:
         )
         await consuming.write(
             pb.ConsumeRequest(
-                open=pb.OpenConsumer(topic=TOPIC, subscription="s", keep_alive_ms=INTERVAL_MS)
+                open=pb.OpenConsumer(
+                    topic=TOPIC,
+                    subscription="s",
+                    keep_alive_ms=INTERVAL_MS,
+                    entry_formats=Formats.ALL,
+                )
             ).SerializeToString()
         )
         opened = pb.ProduceReply.FromString(await producing.read()).opened

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
-import grpc
 import pytest
 
 from broker.protocols.rpc.lookup_service import MAX_REQUEST_BYTES, LookupService
@@ -176,22 +175,6 @@ async def test_a_cancelled_lookup_leaves_the_call_to_the_others(server, calls):
         may_continue.set()
 
         assert all(owner.here for owner in await asyncio.gather(*others))
-
-
-@pytest.mark.parametrize("is_offered", [False, True], ids=["directly", "behind a load balancer"])
-async def test_an_older_broker_gets_one_call_per_topic(calls, monkeypatch, is_offered):
-    async def unimplemented(_service, _frame, context):
-        calls["unimplemented"] += 1
-        await context.abort(grpc.StatusCode.UNIMPLEMENTED)
-
-    monkeypatch.setattr(LookupService, "lookup_topics", unimplemented)
-    if not is_offered:
-        monkeypatch.setattr("broker.protocols.rpc.service.FEATURES", ())
-    async with world() as made, served(made) as server, Client(server.url) as client:
-        for _ in range(2):
-            await asyncio.gather(*start_lookups(client))
-
-    assert calls == Counter(lookup=2 * len(TOPICS), unimplemented=is_offered)
 
 
 def encoded(lookups: int) -> bytes:

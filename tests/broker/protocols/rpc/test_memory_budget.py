@@ -5,13 +5,13 @@ from functools import partial
 
 import pytest
 
-from broker.protocols.rpc import service
 from broker.protocols.rpc.unsent_deliveries import UnsentDeliveries
 from broker.protocols.rpc.waiting_frames import WaitingFrames
 from broker.settings import MIB, BrokerLimits, BrokerSettings
 from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
 from magnetar import Client, ProducerAccessMode
+from magnetar.links.connection import Owner
 from magnetar.wire.multiplex import MIN_WINDOW_BYTES, WINDOW_BYTES, Substream
 from tenants.policies import TopicPolicies
 from tests.broker.served import served
@@ -65,7 +65,7 @@ async def test_slow_bookies_make_the_producers_of_many_topics_wait(
     dropping, full_windows, monkeypatch, is_multiplexed
 ):
     if not is_multiplexed:
-        monkeypatch.setattr(service, "FEATURES", ())
+        monkeypatch.setattr(Owner, "may_multiplex", False)
     policies = TopicPolicies(deduplication=not is_multiplexed)
     async with (
         world() as made,

@@ -13,7 +13,7 @@ import pytest
 from broker.protocols.rpc.multiplex_call import MultiplexCall
 from broker.protocols.rpc.service import BrokerService
 from magnetar import Client
-from magnetar.errors import InvalidArgument, OperationTimeout
+from magnetar.errors import InvalidArgument, NotSupported, OperationTimeout
 from magnetar.links import multiplexing
 from magnetar.links.connection import MULTIPLEX, Owner
 from magnetar.runtime.clock import SystemClock
@@ -28,7 +28,7 @@ from tests.support.waiting import eventually
 
 @pytest.fixture
 def calls(monkeypatch):
-    """Count the gRPC calls that brokers receive, by method. A negative count hides the method."""
+    """Count the gRPC calls that brokers receive, by method."""
     counted = Counter()
     handlers = BrokerService.handlers
 
@@ -38,8 +38,6 @@ def calls(monkeypatch):
 
         def service(self, details):
             method = details.method.rpartition("/")[2]
-            if counted[method] < 0:
-                return None
             counted[method] += 1
             return self._handlers.service(details)
 
@@ -166,15 +164,17 @@ async def test_an_idle_producer_has_no_timer_on_either_side():
         assert timers() - before < 10
 
 
-async def test_the_client_falls_back_when_the_broker_is_replaced_by_an_older_one(calls):
+async def test_a_broker_of_an_older_release_is_refused_at_once(calls, monkeypatch):
+    monkeypatch.setattr("broker.protocols.rpc.service.FEATURES", ("multiplex", "lookup-topics"))
+    monkeypatch.setattr("broker.protocols.rpc.service.__version__", "0.5.0")
+    refusal = r"runs release 0\.5\.0, which is too old; upgrade all brokers .* to release 0\.6"
     async with world() as made, served(made) as broker, Client(broker.url) as client:
-        await client.partitions_of(TOPIC)
-        calls["Multiplex"] = -1
+        with pytest.raises(NotSupported, match=refusal):
+            await client.create_producer(TOPIC)
+        with pytest.raises(NotSupported, match=refusal):
+            await client.admin.topics.list("public/default")
 
-        for _ in range(2):
-            await (await client.create_producer(TOPIC)).send(b"x")
-
-        assert calls["Produce"] == 2
+        assert calls.keys() == {"Hello"}
 
 
 async def test_a_stream_is_relayed_if_a_load_balancer_leads_it_to_another_broker(

@@ -9,6 +9,7 @@ import pytest
 from broker.cluster.ownership.ownership import ProbeResult
 from broker.protocols.rpc.probe import GrpcProbe
 from magnetar import Client, ConsumerType, InitialPosition
+from magnetar.entry import Formats
 from magnetar.errors import ConsumerBusy
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
@@ -155,7 +156,7 @@ async def test_bad_frames_end_their_own_stream_only() -> None:
             stream = RawStream(channel, "Consume")
             await stream.write(
                 pb.ConsumeRequest(
-                    open=pb.OpenConsumer(topic="a b", subscription="s")
+                    open=pb.OpenConsumer(topic="a b", subscription="s", entry_formats=Formats.ALL)
                 ).SerializeToString()
             )
             bad = pb.ConsumeReply.FromString(await stream.read())

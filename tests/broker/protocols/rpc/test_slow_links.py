@@ -9,13 +9,11 @@ from random import Random
 
 import pytest
 
-from broker.protocols.rpc import service
 from magnetar import Client, InitialPosition
 from magnetar.links.multiplexing import RELAY_CALLS, MultiplexedStream
 from magnetar.links.reply_timeout import ReplyTimeout
 from magnetar.receiving import pull_log
 from magnetar.sending import producer_core
-from magnetar.wire.multiplex import MULTIPLEX_PACING_FEATURE
 from tests.broker.served import served
 from tests.broker.world import TOPIC, world
 from tests.support.long_link import LongLink
@@ -113,15 +111,6 @@ async def test_relayed_streams_share_a_few_calls():
         await asyncio.gather(*(one.send(bytes(50_000)) for one in producers))
 
         assert len({one._stream._call for one in producers}) == RELAY_CALLS
-
-
-async def test_a_broker_without_pacing_relays_a_stream_in_a_call_of_its_own(monkeypatch):
-    monkeypatch.setattr(service, "FEATURES", {*service.FEATURES} - {MULTIPLEX_PACING_FEATURE})
-    async with client_behind(LongLink(), is_relayed=True) as client:
-        producer = await client.create_producer(TOPIC)
-        await producer.send(b"x")
-
-        assert not isinstance(producer._stream, MultiplexedStream)
 
 
 async def test_a_reader_that_has_lost_its_connection_continues_in_a_paced_call():

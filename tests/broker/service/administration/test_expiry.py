@@ -427,14 +427,6 @@ async def test_a_member_that_fetches_nothing_keeps_its_topic_for_a_period_after_
     assert "t" not in await site.topics()
 
 
-async def test_nothing_expires_beside_an_older_broker(site, monkeypatch):
-    monkeypatch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 13)
-    await site.admin.topics.create("t")
-    await site.set(TOPICS)
-    await site.scan(after_hours=11)
-    assert await site.topics() == ["t"]
-
-
 @both_kinds
 async def test_an_open_transaction_keeps_its_topic_and_its_subscription(site, partitions):
     for name in ("in", "out", "idle"):

@@ -22,8 +22,8 @@ from magnetar.admin.acl_values import Acl
 from magnetar.admin.pages import PageRequest
 from magnetar.cli.app import app
 from magnetar.errors import (
+    ConnectionFailed,
     InvalidArgument,
-    NotSupported,
     ResourceInUse,
     ResourceNotFound,
     TopicNotFound,
@@ -360,9 +360,9 @@ async def test_each_call_needs_the_acls_of_the_kafka_port(shop):
 
 
 @extended
-async def test_an_older_broker_is_named_and_no_group_counts_as_dead(shop, monkeypatch):
-    async def unknown_call(*_: object) -> None:
-        raise NotSupported("no such call; upgrade it")
+async def test_a_silent_broker_is_named_and_no_group_counts_as_dead(shop, monkeypatch):
+    async def lose_call(*_: object) -> None:
+        raise ConnectionFailed("lost")
 
     names = (f"g{number}" for number in count())
     while not any(
@@ -371,14 +371,14 @@ async def test_an_older_broker_is_named_and_no_group_counts_as_dead(shop, monkey
         await shop.commit(group, 1, 1)
     await shop.commit(group, 1, 1)
     for name in ("coordinated", "lags", "of_topics"):
-        monkeypatch.setattr(RemoteGroups, name, unknown_call)
+        monkeypatch.setattr(RemoteGroups, name, lose_call)
 
     async def state():
         found = (await shop.admin.topics.stats(f"{SALES}/t")).groups
         return [one.state for one in found if one.name == group]
 
     await eventually(state, [""])
-    assert "0.3" in (await shop.groups.list()).page.unanswered["b2"]
+    assert (await shop.groups.list()).page.unanswered == {"b2": "it did not respond"}
 
 
 @extended

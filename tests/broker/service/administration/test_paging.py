@@ -7,9 +7,7 @@ import random
 import pytest
 
 from broker.protocols.http.console.listing import Listing
-from broker.service.administration.other_brokers import OUTDATED
 from broker.service.administration.paging import Columns
-from broker.service.administration.routing import Silent
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import InvalidArgument
 
@@ -36,9 +34,13 @@ def test_the_pages_of_three_brokers_are_the_whole_list_in_order(sort, search):
 def test_a_row_of_two_brokers_counts_once_and_missing_brokers_are_named():
     page = PageRequest()
     parts = [COLUMNS.part(ROWS[:2], page), COLUMNS.part(ROWS[1:3], page, {"b2": "busy"})]
-    merged = COLUMNS.merge(parts, page, Silent(("b3", "b4"), frozenset({"b4"})))
+    merged = COLUMNS.merge(parts, page, ("b3", "b4"))
     assert (merged.rows, merged.page.total) == (tuple(ROWS[:3]), 3)
-    assert merged.page.unanswered == {"b2": "busy", "b3": "it did not respond", "b4": OUTDATED}
+    assert merged.page.unanswered == {
+        "b2": "busy",
+        "b3": "it did not respond",
+        "b4": "it did not respond",
+    }
 
 
 @pytest.mark.parametrize(

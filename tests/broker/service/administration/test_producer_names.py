@@ -11,12 +11,11 @@ import pytest
 from typer.testing import CliRunner
 
 from broker.service.administration.cluster import local_inspection
-from broker.service.administration.topics.local import LocalTopics
 from broker.service.doctor import topic_rules
 from broker.topic.forwarding.forward_queue import producer_name
 from magnetar import Client
 from magnetar.cli.app import app
-from magnetar.errors import NotSupported, TopicNotFound
+from magnetar.errors import TopicNotFound
 from tests.broker.protocols.http.rest.world import rest
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
@@ -171,25 +170,6 @@ async def test_the_call_is_passed_to_the_owner():
             assert made.loaded().state.sources.names == ["monthly"]
             with pytest.raises(TopicNotFound):
                 await other.topics.forget_producers("missing", 0)
-
-
-async def test_no_partition_forgets_if_one_owner_lacks_the_call(monkeypatch):
-    forget = LocalTopics.forget_producers
-
-    async def lacking_in_one(self, topic, idle_ms, *, prefix=""):
-        if topic.endswith("-1"):
-            raise NotSupported("the broker runs a release without ForgetProducers")
-        return await forget(self, topic, idle_ms, prefix=prefix)
-
-    monkeypatch.setattr(LocalTopics, "forget_producers", lacking_in_one)
-    async with site(2) as made:
-        await made.use("pod")
-
-        with pytest.raises(NotSupported, match=r"ForgetProducers$"):
-            await made.topics.forget_producers(TOPIC, 0)
-
-        stats = await made.topics.stats(TOPIC)
-        assert [one.idle_producer_names for one in stats.partitions] == [1, 1]
 
 
 async def test_the_doctor_reports_many_names_with_a_command_that_removes_them(monkeypatch):

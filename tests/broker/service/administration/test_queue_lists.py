@@ -9,7 +9,6 @@ from pika.exceptions import NackError, UnroutableError
 
 from broker.features.queues.exchanges import unroutable
 from broker.features.queues.routing.message import Message, properties_of
-from broker.service.administration.cluster.local_inspection import LocalInspection
 from broker.service.doctor import queue_rules
 from magnetar import errors
 from magnetar.admin.exchange_values import QueuePolicy, UnroutableMessages
@@ -134,20 +133,6 @@ async def test_lists_and_doctor_load_no_topic_after_a_restart_or_a_crash(made):
         assert shlex.split(found.command)[1:5] == ["admin", "queues", "get", "jobs"]
         assert loaded([first, second]) == []
         assert (await boss.admin.queues.get("crashed", **IN)).messages == 1
-
-
-@extended
-async def test_a_broker_without_the_call_is_named(nodes, admin, monkeypatch):
-    await admin.queues.create("jobs", **IN)
-
-    async def refuse(*_):
-        raise errors.NotSupported("no such call")
-
-    monkeypatch.setattr(LocalInspection, "queue_figures", refuse)
-    found = await admin.queues.summaries()
-    assert [(one.name, one.known) for one in found.queues] == [("jobs", False)]
-    assert sorted(found.page.unanswered) == ["b1", "b2"]
-    assert "release 0.3" in found.page.unanswered["b2"]
 
 
 @extended

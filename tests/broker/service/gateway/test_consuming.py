@@ -6,14 +6,12 @@ import asyncio
 
 import pytest
 
-from broker.protocols.rpc import service
 from broker.settings import GatewayLimits
 from magnetar import CompressionType, InitialPosition
 from magnetar.dead_letter import REASON
 from magnetar.errors import InvalidArgument, SubscriptionNotFound, TopicNotFound
 from magnetar.receiving.pull import PullConsumer
 from magnetar.wire import messaging_pb2 as pb
-from magnetar.wire.multiplex import MULTIPLEX_FEATURE
 from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, waiting_pulls
 from tests.support.waiting import eventually
 
@@ -51,10 +49,7 @@ async def test_messages_of_the_sdk_are_received_at_one_broker_and_acknowledged_a
         assert await two.backlog() == 0
 
 
-@pytest.mark.parametrize("multiplexed", [True, False])
-async def test_requests_share_one_call_unless_the_owner_is_older(multiplexed, monkeypatch):
-    if not multiplexed:
-        monkeypatch.setattr(service, "FEATURES", {*service.FEATURES} - {MULTIPLEX_FEATURE})
+async def test_requests_share_one_call():
     async with pair() as two:
         await two.create()
         await two.far.publish(*[b""] * 20)
@@ -70,7 +65,7 @@ async def test_requests_share_one_call_unless_the_owner_is_older(multiplexed, mo
         assert await two.backlog() == 0
         settles = sum(method.endswith("Settle") for method in unary)
         streams = sum("lookup" not in begin.__qualname__ for begin in calls)
-        assert (streams, settles) == ((1, 0) if multiplexed else (0, 20))
+        assert (streams, settles) == (1, 0)
 
 
 @pytest.mark.extended

@@ -5,7 +5,7 @@ from __future__ import annotations
 import grpc
 
 from broker.api.requests import SubscriptionKind
-from magnetar.entry import EntryView, parse_prefix
+from magnetar.entry import EntryView, Formats, parse_prefix
 from magnetar.wire import broker_pb2 as pb
 from tests.broker.served import RawStream, channel_to, served
 from tests.broker.world import TOPIC, Publisher, settle, world
@@ -21,7 +21,13 @@ class Consumer:
         self.ends = 0
 
     async def open(self, **options: object) -> None:
-        opening = pb.OpenConsumer(topic=TOPIC, subscription="s", durable=True, **options)  # type: ignore[arg-type]
+        opening = pb.OpenConsumer(
+            entry_formats=Formats.ALL,
+            topic=TOPIC,
+            subscription="s",
+            durable=True,
+            **options,  # type: ignore[arg-type]
+        )
         await self.send(open=opening)
         reply = pb.ConsumeReply.FromString(await self.stream.read())
         assert reply.HasField("opened"), reply
@@ -114,7 +120,12 @@ async def test_an_option_this_version_does_not_know_is_refused() -> None:
     async with world() as made, served(made) as broker, channel_to(broker) as channel:
         for unknown in ({"type": 9}, {"hold_failed_keys": 7}):
             stream = RawStream(channel, "Consume")
-            opening = pb.OpenConsumer(topic=TOPIC, subscription="s", **unknown)  # type: ignore[arg-type]
+            opening = pb.OpenConsumer(
+                entry_formats=Formats.ALL,
+                topic=TOPIC,
+                subscription="s",
+                **unknown,  # type: ignore[arg-type]
+            )
             await stream.write(pb.ConsumeRequest(open=opening).SerializeToString())
 
             reply = pb.ConsumeReply.FromString(await stream.read())

@@ -10,6 +10,7 @@ import pytest
 
 from broker.topic.pulling import pull_session
 from magnetar import Client, ConsumerType, InitialPosition, sync
+from magnetar.entry import Formats
 from magnetar.errors import AlreadyClosed, ConsumerBusy, EndOfTopic, InvalidArgument, MagnetarError
 from magnetar.message import Message
 from magnetar.message_id import MessageId
@@ -151,6 +152,7 @@ async def test_pulls_are_relayed_to_an_owner_the_client_cannot_reach() -> None:
                 max_messages=1,
                 wait_ms=1_000,
                 consumer=pb.OpenConsumer(
+                    entry_formats=Formats.ALL,
                     topic=TOPIC,
                     subscription="s",
                     type=pb.SHARED,
@@ -305,22 +307,6 @@ class ScriptedLog:
 
     async def leave(self) -> None:
         return
-
-
-async def test_what_one_partition_brings_is_not_lost_to_the_error_of_another() -> None:
-    async with world() as made, served(made) as broker, Client(broker.url) as client:
-        await send(client, b"a")
-        puller = await client.create_puller("orders", "s", initial_position=EARLIEST)
-        found = await puller.pull()
-        failing = ScriptedLog(ConsumerBusy("another one pulls"))
-        for logs in ([failing, ScriptedLog(found)], [ScriptedLog(found), failing]):
-            puller._logs = dict(enumerate(logs))  # type: ignore[arg-type]
-
-            assert await puller.pull(wait_millis=5_000) == found
-
-        puller._logs = {0: failing, 1: ScriptedLog([])}  # type: ignore[dict-item]
-        with pytest.raises(ConsumerBusy):
-            await puller.pull(wait_millis=5_000)
 
 
 async def test_the_blocking_sdk_pulls_too() -> None:

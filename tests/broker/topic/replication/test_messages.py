@@ -14,7 +14,6 @@ from magnetar.links.connection import REPLICATE
 from magnetar.runtime.clock import SystemClock
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import CLIENT_OPTIONS
-from metadata.levels import REPLICATION
 from tests.broker.topic.replication.clusters import (
     LIMITS,
     TOPIC,
@@ -273,24 +272,6 @@ async def test_delayed_messages_wait_at_both_sites_and_either_can_cancel_or_move
             assert await cluster.client.admin.schedule.count(TOPIC) == 1
 
 
-async def test_nothing_is_written_while_a_broker_of_either_cluster_is_too_old() -> None:
-    async with clusters("east", "west") as (east, west):
-        sites = [one.node.broker.parts.site for one in (east, west)]
-        for site in sites:
-            site.level = lambda: REPLICATION - 1
-        await east.publish("one")
-
-        for cluster, site in zip((east, west), sites, strict=True):
-            reason = f"a broker in cluster {cluster.name} runs"
-            await east.until_link(lambda link, reason=reason: reason in link.waiting)
-            assert not (await cluster.topic()).state.replication.snapshot()
-            site.level = lambda: REPLICATION
-            await (await cluster.topic()).maintain()
-        await east.drained()
-
-        assert await west.texts() == ["one"]
-
-
 async def test_a_link_is_relayed_to_an_owner_that_is_not_registered() -> None:
     async with (
         clusters("east", "west", replication_clusters="west") as (east, west),
@@ -327,7 +308,9 @@ async def test_the_rest_of_a_partly_known_batch_keeps_its_origin_ids() -> None:
     ):
         await west.client.admin.topics.create(TOPIC)
         await west.node.broker.peers.refresh()
-        opening = pb.OpenReplication(topic=TOPIC, sender="east", receiver="west")
+        opening = pb.OpenReplication(
+            topic=TOPIC, sender="east", receiver="west", accepts_empty_replies=True
+        )
         link = channel.stream_stream(REPLICATE)()
 
         for request in (pb.ReplicateRequest(open=opening), frame(0, 2), frame(0, 5), frame(0, 6)):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from magnetar import InitialPosition
-from metadata.levels import REPLICATION
 from tests.broker.topic.replication.backups import Restorable, introduce, settle, two_sites
 from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS
 from tests.broker.topic.replication.traffic import publish_delayed
@@ -226,23 +225,6 @@ async def test_a_topic_that_is_newer_than_the_backup_comes_back(tmp_path):
 
         assert not (await east.fail_over()).gaps
         assert await east.consume(1, later) == ["one"]
-
-
-@pytest.mark.extended
-async def test_a_peer_that_cannot_compare_gets_new_messages_of_a_restored_site(tmp_path):
-    async with two_sites(tmp_path) as (east, west):
-        await west.restore()
-        west.node.broker.parts.site.level = lambda: REPLICATION
-        backup = await east.back_up()
-        await east.publish("lost")
-        await settle(east, west)
-
-        await east.restore(backup)
-        await east.publish("new")
-        await settle(east, west)
-
-        assert not (await west.topic()).state.replication.verifies
-        assert await west.texts() == ["lost", "new"]
 
 
 @pytest.mark.extended

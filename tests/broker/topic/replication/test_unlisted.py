@@ -42,7 +42,7 @@ async def follows(cluster: Cluster, *names: str) -> None:
     await eventually(lambda: topic.policies.clusters, names)
 
 
-@pytest.mark.parametrize("sends_anyway", [False, True], ids=["this release", "0.2.0"])
+@pytest.mark.parametrize("sends_anyway", [False, True], ids=["obeys", "sends anyway"])
 async def test_an_unlisted_cluster_sends_messages_and_changes_nothing_else(
     sends_anyway, monkeypatch
 ) -> None:

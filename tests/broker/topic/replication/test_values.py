@@ -14,7 +14,6 @@ from magnetar import TOMBSTONE, InitialPosition
 from magnetar.entry import parse_header
 from magnetar.errors import ConnectionFailed
 from metadata.layouts import Layout
-from metadata.levels import REPLICATED_VALUES
 from tests.broker.topic.replication.backups import (
     NAMESPACE,
     Restorable,
@@ -512,20 +511,6 @@ async def test_a_terminated_topic_accepts_a_peers_resize_without_a_change(tmp_pa
         await east.node.broker.parts.site.dialer.share_layout("west", shape)
 
         assert (await west.admin.topics.get(PRICES)).partitions == 2
-
-
-@pytest.mark.parametrize("older", [0, 1])
-@pytest.mark.extended
-async def test_a_failover_warns_while_a_broker_cannot_compare_values(tmp_path, monkeypatch, older):
-    async with two_sites(tmp_path, **SHORT) as (east, west):
-        await put(east, **TEN)
-        site = (await (east, west)[older].topic()).replication._replica.site
-        monkeypatch.setattr(site, "level", lambda: REPLICATED_VALUES - 1)
-        await west.admin.topics.unload(TOPIC)
-        await compact(east)
-
-        [gap] = (await west.fail_over()).gaps
-        assert "west may lack compacted values" in gap
 
 
 @pytest.mark.extended

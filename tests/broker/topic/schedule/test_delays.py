@@ -60,7 +60,6 @@ def test_what_is_left_of_a_delay_is_sent_in_the_form_that_the_broker_takes() -> 
     assert (second, third <= clock.wall_ms() + 1) == (77, True)
     clock.ahead_s += 20
     core.disconnected()
-    core.counts_delays = True
     core.opened("p", 1, -1, 0)
     first, second, third = sent(core)
     assert -40_001 <= first < -39_000

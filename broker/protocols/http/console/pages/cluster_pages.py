@@ -118,9 +118,8 @@ def _broker_rows(call: Call, history: ClusterHistory | None) -> list[BrokerRow]:
     leader, brokers = leader_of(registered), []
     for one in registered:
         state = "draining" if one.draining else "up"
-        if history is not None and one.broker_id in history.silent.brokers:
-            is_outdated = one.broker_id in history.silent.outdated
-            state = "older release" if is_outdated else "not responding"
+        if history is not None and one.broker_id in history.silent:
+            state = "not responding"
         sample = None if history is None else history.latest.get(one.broker_id)
         brokers.append(BrokerRow(one.broker_id, str(one.address), state, one is leader, sample))
     for gone, _ in call.broker.departures.all():

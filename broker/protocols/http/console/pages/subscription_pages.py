@@ -99,7 +99,7 @@ async def _effect_of_reset(call: Call, where: Where) -> str:
         found = await call.administration.subscriptions.preview_discard(
             call.topic, call.resource.subscription, seek_to=where
         )
-    except MagnetarError:  # an older broker cannot count, and a reset may cure a damaged topic
+    except MagnetarError:  # a reset may cure a damaged topic
         most = 0 if where is InitialPosition.Earliest else _backlog(await _stats(call))
         return (
             f"{'Up to ' * bool(most)}{counted(most, 'message')} will never be delivered, and"

@@ -21,7 +21,7 @@ from broker.service.monitoring.topic_history import (
     points_in,
 )
 from broker.service.monitoring.topic_samples import sum_of_owners
-from magnetar.errors import NotSupported, Unauthorized
+from magnetar.errors import ConnectionFailed, Unauthorized
 from metadata.partitioned_topics import PartitionedTopicRecord
 from tests.broker.protocols.http.console.kafka_groups import commit, orders, settings
 from tests.broker.protocols.http.console.protocol_clients import channel_of
@@ -118,7 +118,7 @@ async def test_a_polled_queue_has_a_chart_and_no_consumer(all_ports: World, draw
 
 
 @pytest.mark.extended
-async def test_only_brokers_ask_and_an_older_one_is_named(world: World, drawn, monkeypatch) -> None:
+async def test_only_brokers_ask_and_a_silent_one_is_named(world: World, drawn, monkeypatch) -> None:
     topic = await world.topic()
     async with client_of(world, tenant_of(await world.topic())) as stranger:
         inspection = RemoteInspection(stranger.admin.topics._transport)
@@ -126,11 +126,11 @@ async def test_only_brokers_ask_and_an_older_one_is_named(world: World, drawn, m
             await inspection.topic_history([topic], WHOLE_TOPIC, 0, 1)
 
     async def refuse(*_: object) -> None:
-        raise NotSupported("no such call")
+        raise ConnectionFailed("lost")
 
     monkeypatch.setattr(RemoteInspection, "topic_history", refuse)
     async with world.visitor("root") as visitor:
-        assert "run an older release: b2." in (await visitor.get("topic", topic=topic)).text
+        assert "do not respond: b2." in (await visitor.get("topic", topic=topic)).text
 
 
 async def test_sampling_and_unloaded_topics_are_bounded(world: World, monkeypatch) -> None:

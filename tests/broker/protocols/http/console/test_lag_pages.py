@@ -20,7 +20,7 @@ from broker.service.monitoring.lags import groups_of
 from broker.topic.lag_meter import LagTotals
 from magnetar import ConsumerType
 from magnetar.admin.pages import PageRequest
-from magnetar.errors import NotSupported
+from magnetar.errors import CorruptRecord
 from tests.broker.protocols.http.console.kafka_groups import commit, orders, settings
 from tests.broker.protocols.http.console.protocol_clients import channel_of
 from tests.broker.protocols.http.console.user import User
@@ -248,7 +248,7 @@ async def test_a_reset_that_repeats_messages_also_counts_those_it_discards(world
 
 async def test_a_reset_that_cannot_be_counted_has_an_upper_bound(world: World, monkeypatch) -> None:
     async def unknown(*_, **__):
-        raise NotSupported("an older broker")
+        raise CorruptRecord("the topic is damaged")
 
     monkeypatch.setattr(Subscriptions, "preview_discard", unknown)
     topic = await world.topic()

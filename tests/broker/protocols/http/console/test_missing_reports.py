@@ -1,4 +1,4 @@
-"""The console and doctor beside a broker that lacks the calls for its reports."""
+"""The console and doctor beside a broker whose reports do not arrive."""
 
 from __future__ import annotations
 
@@ -8,30 +8,29 @@ from pathlib import Path
 import pytest
 
 from broker.protocols.rpc.administration.inspection_calls import RemoteInspection
-from magnetar.errors import NotSupported
+from magnetar.errors import ConnectionFailed
 from tests.broker.protocols.http.console.world import World, in_process, namespace_of
 
 
 @pytest.fixture
 async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
-    async def unknown_call(*_: object, **__: object) -> None:
-        raise NotSupported("no such call")
+    async def lose_call(*_: object, **__: object) -> None:
+        raise ConnectionFailed("lost")
 
     for name in ("usage", "symptoms", "history"):
-        monkeypatch.setattr(RemoteInspection, name, unknown_call)
+        monkeypatch.setattr(RemoteInspection, name, lose_call)
     async with in_process(tmp_path) as made:
         yield made
 
 
-async def test_an_older_broker_is_not_reported_as_unresponsive(world: World) -> None:
+async def test_the_broker_is_reported_as_unresponsive(world: World) -> None:
     async with world.visitor("root") as root:
         await root.until("sent no report", "topics")
         servers = await root.get("servers")
         overview = await root.get("")
 
-    assert "b2 older release" in servers.text
-    assert "it runs an older release" in overview.text
-    assert "does not respond" not in overview.text
+    assert "b2 not responding" in servers.text
+    assert "broker b2 does not respond" in overview.text
 
 
 @pytest.mark.extended

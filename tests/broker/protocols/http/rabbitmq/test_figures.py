@@ -5,8 +5,6 @@ from urllib.parse import quote
 import pytest
 from pika.exceptions import ConnectionClosedByBroker
 
-from broker.service.administration.cluster.inspection import UsageReport
-from broker.service.administration.cluster.local_inspection import LocalInspection
 from broker.service.administration.queues import view as queue_view
 from broker.service.health import BrokerHealth
 from magnetar.errors import AlreadyClosed, ConnectionFailed
@@ -49,20 +47,6 @@ def test_each_broker_counts_the_busy_messages_of_every_queue(apis, connect):
         stats = {"publish": 3, "deliver_get": 1}
         assert api.get(f"queues/@?columns={columns}")[0] == {"message_stats": stats}
         assert api.get("overview")["queue_totals"]["messages_unacknowledged"] >= 2
-
-
-@ours
-def test_an_owner_of_release_0_3_gives_the_same_counts(api, connect, monkeypatch):
-    usage = LocalInspection.usage
-
-    async def without_queues(self, prefix, **_):
-        rows = [] if "://" in prefix else (await usage(self, prefix)).topics
-        return UsageReport([row._replace(queue=None) for row in rows], True)
-
-    busy(connect(), "jobs", durable=True)
-    monkeypatch.setattr(LocalInspection, "usage", without_queues)
-
-    assert [*map(counts, api.get("queues/@"))] == [(3, 2, 1, 1)]
 
 
 @ours
