@@ -1,23 +1,54 @@
-"""Clusters of an earlier release, and replication with them."""
+"""Servers of the previous release, beside servers of this tree."""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from itertools import permutations
+from pathlib import Path
 
-import pytest
-
+from server.local.commands import READY, magnetar, tree_environment
+from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
+from server.local.processes import start, stop
 from tests.releases import unpack
 
 NAMESPACE = "public/default"
+PREVIOUS = "0.6.0"
 
 
-@pytest.fixture(scope="module")
-def old_cluster(tmp_path_factory):
-    tree = tmp_path_factory.mktemp("release")
-    environment = unpack("0.3.0", tree)
-    with ProcessCluster(tree / "cluster", brokers=1, environment=environment, amqp=True) as cluster:
-        yield cluster
+@contextmanager
+def server(
+    log: Path, *arguments: str, environment: Mapping[str, str] | None = None, http_port: int = 0
+) -> Iterator[str]:
+    """Run a standalone server or a broker, by default of this tree, and yield its URL."""
+    port = free_port()
+    command = magnetar(*arguments, f"--port={port}", f"--http-port={http_port or free_port()}")
+    child = start(log.stem, command, log, {**tree_environment(), **(environment or {})})
+    try:
+        child.wait_until_ready(READY)
+        yield f"magnetar://{LOOPBACK}:{port}"
+    finally:
+        stop([child])
+
+
+def site(folder: Path, name: str, *options: str, release: str = PREVIOUS):
+    """Run a standalone server. The one named "old" is of the release."""
+    environment = unpack(release, folder / "release") if name == "old" else None
+    arguments = ("standalone", f"--data={folder / name}", *options)
+    return server(folder / f"{name}.log", *arguments, environment=environment)
+
+
+def old_cluster(folder: Path, **options) -> ProcessCluster:
+    """Return a cluster of the previous release, whose one broker is "broker-1"."""
+    environment = unpack(PREVIOUS, folder / "release")
+    return ProcessCluster(folder / "cluster", brokers=1, environment=environment, **options)
+
+
+def new_broker(cluster: ProcessCluster, *options: str, http_port: int = 0):
+    """Add the broker "new", of this tree, to a cluster."""
+    arguments = ("broker", f"--metadata={cluster.metadata_url}", "--id=new", *options)
+    return server(cluster.directory / "new.log", *arguments, http_port=http_port)
 
 
 async def join(clients, urls, source) -> None:

@@ -1,38 +1,30 @@
-"""A cluster with a real broker of release 0.3.0 refuses a backup, and says why."""
+"""Brokers of this tree and of the previous release take part in each other's backups."""
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
 
-from server.local.commands import READY, magnetar, tree_environment
-from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
-from tests.compatibility.mixed import old_cluster
+from magnetar import Client
+from tests.broker.service.restoring.support import back_up
+from tests.compatibility.draining import serve_at
+from tests.compatibility.mixed import new_broker, old_cluster
 
-__all__ = ["old_cluster"]
 pytestmark = pytest.mark.slow
 
 
-def test_both_brokers_refuse_a_backup(old_cluster, tmp_path):
-    port, store = free_port(), tmp_path / "store"
-    store.mkdir()
-    command = magnetar("broker", "--metadata", old_cluster.metadata_url, f"--port={port}")
-    command += ["--id=new", f"--admin-port={free_port()}", f"--backup-store={store}"]
-    child = start("new", command, tmp_path / "new.log", tree_environment())
-    try:
-        child.wait_until_ready(READY)
-        for url in (f"magnetar://{LOOPBACK}:{port}", old_cluster.service_url):
-            done = subprocess.run(
-                magnetar("backup", "--url", url),
-                env=tree_environment(),
-                capture_output=True,
-                text=True,
-                timeout=60,
-            )
-            assert done.returncode == 1 and "NotSupported" in done.stderr
-            assert "upgrade" in done.stderr, done.stderr
-    finally:
-        stop([child])
-    assert not [*store.iterdir()]
+async def test_each_broker_backs_up_a_topic_of_the_other(tmp_path):
+    (tmp_path / "store").mkdir()
+    store = f"--backup-store={tmp_path / 'store'}"
+    with (
+        old_cluster(tmp_path, broker_options=(store,)) as cluster,
+        new_broker(cluster, store) as new_url,
+    ):
+        for url, owner, other in [
+            (new_url, "broker-1", "new"),
+            (cluster.service_url, "new", "broker-1"),
+        ]:
+            async with Client(url) as client:
+                await serve_at(client.admin, owner, other)
+                await (await client.create_producer("t")).send(b"x")
+
+                assert await back_up(client)

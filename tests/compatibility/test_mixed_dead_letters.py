@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
-
 import pytest
 
 from magnetar import Client
-from server.local.commands import READY, magnetar, tree_environment
-from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
 from tests.broker.redriving import fail, waiting
-from tests.compatibility.mixed import NAMESPACE, join
-from tests.releases import unpack
+from tests.compatibility.mixed import (
+    NAMESPACE,
+    join,
+    site,
+)
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
@@ -21,17 +19,8 @@ DEAD = "t-s-dead"
 
 @pytest.fixture
 def urls(tmp_path):
-    found = {}
-    with ExitStack() as stack:
-        for name, more in (("old", unpack("0.6.0", tmp_path)), ("new", {})):
-            port = free_port()
-            command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
-            command += (f"--http-port={free_port()}",)
-            child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
-            stack.callback(stop, [child])
-            child.wait_until_ready(READY)
-            found[name] = f"magnetar://{LOOPBACK}:{port}"
-        yield found
+    with site(tmp_path, "old") as old, site(tmp_path, "new") as new:
+        yield {"old": old, "new": new}
 
 
 async def test_the_older_site_gets_dead_letters_and_no_redrive_that_it_would_spread(urls):

@@ -1,4 +1,4 @@
-"""A site of this tree and one of release 0.5.0 replicate to each other over a long link."""
+"""A site of this tree and one of the previous release replicate over a long link."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from random import Random
 import pytest
 
 from magnetar import Client, InitialPosition
-from server.local.commands import READY, magnetar, tree_environment
-from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
-from tests.compatibility.mixed import NAMESPACE, join
-from tests.releases import unpack
+from server.local.ports import LOOPBACK
+from tests.compatibility.mixed import (
+    NAMESPACE,
+    join,
+    site,
+)
 from tests.support.long_link import MBIT, LongLink
 from tests.support.waiting import eventually
 
@@ -26,16 +27,12 @@ async def sites(tmp_path):
     link = LongLink(round_trip_s=0.05, rate_bytes=20 * MBIT)
     clients, urls = {}, {}
     async with AsyncExitStack() as stack:
-        for name, more in (("old", unpack("0.5.0", tmp_path)), ("new", {})):
-            port = free_port()
-            command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
-            command.append(f"--http-port={free_port()}")
-            child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
-            stack.callback(stop, [child])
-            child.wait_until_ready(READY)
+        for name in ("old", "new"):
+            url = stack.enter_context(site(tmp_path, name))
+            port = int(url.rpartition(":")[2])
             relayed = await stack.enter_async_context(link.port_to(port, is_far=name == "old"))
             urls[name] = f"magnetar://{LOOPBACK}:{relayed}"
-            clients[name] = await stack.enter_async_context(Client(f"magnetar://{LOOPBACK}:{port}"))
+            clients[name] = await stack.enter_async_context(Client(url))
         yield clients, urls
 
 

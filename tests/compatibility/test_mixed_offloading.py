@@ -1,28 +1,22 @@
-"""Offloading beside real processes of release 0.3.0, and the commands after a real restore."""
+"""Offloading beside a site of the previous release, and the commands after a real restore."""
 
 from __future__ import annotations
 
 import json
 import shutil
 import subprocess
-from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from magnetar import Client
-from magnetar.errors import MagnetarError, NotSupported
-from magnetar.runtime.clock import SystemClock
-from metadata import paths
-from metadata.open import open_store
-from metadata.store import child_names
-from server.local.commands import READY, magnetar, tree_environment
-from server.local.ports import LOOPBACK, free_port
-from server.local.process_cluster import ProcessCluster
-from server.local.processes import start, stop
-from serverlib.runtime.tcp import TcpNetwork
+from server.local.commands import magnetar, tree_environment
 from tests.chaos.traffic import read_log
-from tests.compatibility.mixed import NAMESPACE, join
-from tests.releases import unpack
+from tests.compatibility.mixed import (
+    NAMESPACE,
+    join,
+    server,
+    site,
+)
 from tests.support.waiting import eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -36,29 +30,11 @@ POLICIES = {
 FAST = "--set=maintenance_interval_s=0.5"
 
 
-@pytest.fixture(scope="module")
-def older(tmp_path_factory):
-    """The environment of a process of release 0.3.0."""
-    tree = tmp_path_factory.mktemp("release")
-    return unpack("0.3.0", tree)
-
-
-@contextmanager
-def server(log, *arguments, environment=None):
-    port = free_port()
-    command = magnetar(*arguments, f"--port={port}", f"--http-port={free_port()}", FAST)
-    child = start(log.stem, command, log, {**tree_environment(), **(environment or {})})
-    try:
-        child.wait_until_ready(READY)
-        yield f"magnetar://{LOOPBACK}:{port}"
-    finally:
-        stop([child])
-
-
-def run(*arguments, environment=None):
-    environment = {**tree_environment(), **(environment or {})}
+def run(*arguments):
     command = magnetar(*arguments)
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60)
+    return subprocess.run(
+        command, env=tree_environment(), capture_output=True, text=True, timeout=60
+    )
 
 
 async def send(client, topic):
@@ -77,70 +53,14 @@ async def offload(client, topic):
     await eventually(is_done, timeout_s=90)
 
 
-async def end_upgrade(metadata_url):
-    """Skip the ten minutes in which an older broker may come back."""
-    store = await open_store(metadata_url, network=TcpNetwork(), clock=SystemClock())
-    try:
-        await eventually(lambda: child_names(store, paths.BROKERS), [], timeout_s=90)
-        await store.delete(paths.HELD_LEVEL)
-    finally:
-        await store.close()
-
-
 def files(objects):
     return sorted(objects.glob("*/ledgers/*/*"))
 
 
-async def test_an_older_broker_prevents_offloading_and_older_tools_do_no_harm(tmp_path, older):
-    objects = tmp_path / "objects"
-    objects.mkdir()
-    with ProcessCluster(tmp_path / "cluster", brokers=1, environment=older) as cluster:
-        metadata = f"--metadata={cluster.metadata_url}"
-        store = f"--object-store={objects}"
-        with server(tmp_path / "new.log", "broker", metadata, "--id=new", store) as url:
-            async with Client(url) as client:
-                await client.admin.policies.set(POLICIES, namespace=NAMESPACE)
-                for number in range(3):
-                    await send(client, f"t{number}")
-                    with pytest.raises(NotSupported):
-                        await client.admin.topics.offload(f"t{number}")
-            assert not [*objects.iterdir()]
-        cluster.kill("broker-1")
-        await end_upgrade(cluster.metadata_url)
-        with server(tmp_path / "new.log", "broker", metadata, "--id=new", store) as url:
-            async with Client(url) as client:
-                await offload(client, "t0")
-        kept = files(objects)
-
-        refused = run("fsck", metadata, "--discard-orphans", environment=older)
-        assert refused.returncode and "upgrade this process" in refused.stderr
-        scan = "--set=topic_scan_interval_s=1"
-        log = tmp_path / "old.log"
-        with server(log, "broker", metadata, "--id=old", scan, environment=older) as url:
-            async with Client(url) as client:
-                with pytest.raises(MagnetarError, match=r"has format 3.*upgrade this process"):
-                    await client.admin.topics.stats("t0")
-                with pytest.raises(MagnetarError, match="has format 3"):
-                    await client.admin.topics.delete("t0", force=True)
-
-            async def has_scanned():
-                return "t0 was not checked" in log.read_text()
-
-            await eventually(has_scanned, timeout_s=90)
-        assert files(objects) == kept
-
-
-@pytest.mark.parametrize("is_older", [True, False], ids=["0.3.0", "without a store"])
-async def test_a_peer_that_cannot_offload_keeps_its_ledgers(tmp_path, older, is_older):
-    objects, urls = tmp_path / "objects", {}
-    with ExitStack() as stack:
-        for name, more, environment in (
-            ("old", (), older if is_older else None),
-            ("new", (f"--object-store={objects}",), None),
-        ):
-            arguments = ("standalone", f"--data={tmp_path / name}", *more)
-            log = tmp_path / f"{name}.log"
-            urls[name] = stack.enter_context(server(log, *arguments, environment=environment))
+async def test_a_peer_that_cannot_offload_keeps_its_ledgers(tmp_path):
+    store = f"--object-store={tmp_path / 'objects'}"
+    with site(tmp_path, "old", FAST) as old_url, site(tmp_path, "new", store, FAST) as new_url:
+        urls = {"old": old_url, "new": new_url}
         async with Client(urls["new"]) as new, Client(urls["old"]) as old:
             await new.admin.policies.set(POLICIES, namespace=NAMESPACE)
             await join({"new": new, "old": old}, urls, "new")
@@ -162,7 +82,7 @@ async def test_a_peer_that_cannot_offload_keeps_its_ledgers(tmp_path, older, is_
 
 async def test_a_copied_folder_finds_its_newer_objects_and_takes_them_over(tmp_path):
     objects, data, log = tmp_path / "objects", tmp_path / "data", tmp_path / "standalone.log"
-    arguments = ("standalone", f"--data={data}", f"--object-store={objects}")
+    arguments = ("standalone", f"--data={data}", f"--object-store={objects}", FAST)
     with server(log, *arguments) as url:
         async with Client(url) as client:
             await client.admin.policies.set(POLICIES, namespace=NAMESPACE)

@@ -1,51 +1,46 @@
-"""Queues in a cluster with a real broker of release 0.3.0 and one of this tree."""
+"""Queues in a cluster with a broker of the previous release and one of this tree."""
 
 from __future__ import annotations
 
 import json
-import subprocess
 from urllib.request import urlopen
 
 import pytest
 
 from broker.protocols.amqp.methods import Method
 from magnetar.runtime.network import Address
-from server.local.commands import READY, magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
 from tests.broker.protocols.amqp.raw import connected
 from tests.broker.protocols.http.rabbitmq.conftest import Api
-from tests.compatibility.mixed import old_cluster
-
-__all__ = ["old_cluster"]
+from tests.compatibility.mixed import new_broker, old_cluster
 
 pytestmark = pytest.mark.slow
 TO_DEAD = {"dead_letter_exchange": "", "dead_letter_routing_key": "dead"}
 
 
 @pytest.fixture(scope="module")
-def new_ports(old_cluster):
-    ports = {name: free_port() for name in ("admin", "amqp")}
-    command = magnetar("broker", "--metadata", old_cluster.metadata_url, f"--port={free_port()}")
-    command += ["--id=new", *(f"--{name}-port={port}" for name, port in ports.items())]
-    child = start("new", command, old_cluster.directory / "new.log", tree_environment())
-    try:
-        child.wait_until_ready(READY)
+def cluster(tmp_path_factory):
+    with old_cluster(tmp_path_factory.mktemp("mixed"), amqp=True) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def new_ports(cluster):
+    ports = {name: free_port() for name in ("http", "amqp")}
+    with new_broker(cluster, f"--amqp-port={ports['amqp']}", http_port=ports["http"]):
         yield ports
-    finally:
-        stop([child])
 
 
 @pytest.fixture
 def api(new_ports):
-    return Api(new_ports["admin"], "/")
+    return Api(new_ports["http"], "/")
 
 
 @pytest.fixture
-async def clients(old_cluster, new_ports):
+async def clients(cluster, new_ports):
     """A client of each broker, by the broker's id."""
     async with (
-        connected(Address(LOOPBACK, old_cluster.amqp_ports["broker-1"])) as old,
+        connected(Address(LOOPBACK, cluster.amqp_ports["broker-1"])) as old,
         connected(Address(LOOPBACK, new_ports["amqp"])) as new,
     ):
         yield {"broker-1": old, "new": new}
@@ -98,32 +93,13 @@ async def test_a_burst_is_shared_between_both_brokers(clients, api, owner):
     assert sorted([one for x in clients.values() for one in await x.bodies(5)]) == bodies
 
 
-async def test_the_list_of_queues_names_the_old_broker(old_cluster, new_ports, clients, api):
+async def test_each_broker_lists_the_queues_of_both(cluster, new_ports, clients, api):
     for owner in clients:
         queue = await queue_at(owner, f"listed-{owner}", clients["new"], api)
         await clients["new"].publish(queue, b"a")
-        base = f"http://{LOOPBACK}:{new_ports['admin']}/admin/v2/queues"
-        with urlopen(f"{base}?search={queue}") as reply:
-            listed = json.load(reply)
-        assert [*listed["page"]["unanswered"]] == ["broker-1"]
-        assert [one["known"] for one in listed["queues"]] == [owner == "new"]
-        with urlopen(f"{base}/public/default/{queue}") as reply:
-            assert json.load(reply)["messages"] == 1
-    command = magnetar("admin", "queues", "list", "--json", "--url", old_cluster.service_url)
-    listed = json.loads(subprocess.check_output(command, env=tree_environment()))
-    assert (queue, False) in [(one["name"], one["known"]) for one in listed]
-
-
-def test_what_the_old_broker_would_ignore_is_refused(api):
-    policy = {"pattern": "", "definition": {"max-length": 1}}
-    for path, body in (
-        ("policies/@/p", policy),
-        ("operator-policies/@/p", policy),
-        ("exchanges/@/hash", {"type": "x-consistent-hash"}),
-        ("queues/@/full", {"arguments": {"x-overflow": "reject-publish-dlx"}}),
-        ("vhosts/@", {"description": "Bills"}),
-        ("vhosts/@", {"default_queue_type": "quorum"}),
-    ):
-        refused = api("PUT", path, body)
-        assert (refused.status, "upgrade" in refused.body["reason"]) == (400, True), refused
-    assert api.get("policies") == []
+        for port in (cluster.admin_ports["broker-1"], new_ports["http"]):
+            base = f"http://{LOOPBACK}:{port}/admin/v2/queues"
+            with urlopen(f"{base}?search={queue}") as reply:
+                assert [one["ready"] for one in json.load(reply)["queues"]] == [1]
+            with urlopen(f"{base}/public/default/{queue}") as reply:
+                assert json.load(reply)["messages"] == 1

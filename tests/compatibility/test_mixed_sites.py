@@ -1,55 +1,31 @@
-"""Compacted topics, groups, users and ACLs at a site of this tree and one of release 0.3.0."""
+"""Failovers with a site of the previous release, and the refusal of an older one."""
 
 from __future__ import annotations
 
 import asyncio
 import subprocess
-import sys
 from contextlib import ExitStack
-from random import Random
 
 import pytest
 
 from magnetar import Client
-from magnetar.admin.acl_values import Acl, AclFilter
+from magnetar.admin.acl_values import Acl
+from magnetar.errors import NotSupported
 from magnetar.runtime.network import Address
-from server.local.commands import READY, magnetar, tree_environment
+from server.local.commands import magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
 from tests.broker.protocols.kafka.raw import connected
-from tests.compatibility.mixed import NAMESPACE, join
+from tests.compatibility.mixed import (
+    NAMESPACE,
+    join,
+    site,
+)
 from tests.releases import unpack
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
 pytestmark = pytest.mark.slow
-OLDER_READER = """
-import sys, magnetar.sync
-with magnetar.sync.Client(sys.argv[1]) as client:
-    reader = client.create_reader("images", magnetar.InitialPosition.Earliest)
-    print(*(len(reader.read_next(30_000).data) for _ in range(2)))
-"""
-
-
-@pytest.fixture
-def kafka_ports():
-    return {"old": free_port(), "new": free_port()}
-
-
-@pytest.fixture
-def urls(tmp_path, kafka_ports):
-    older = unpack("0.3.0", tmp_path)
-    found = {}
-    with ExitStack() as stack:
-        for name, more in (("old", older), ("new", {})):
-            port = free_port()
-            command = magnetar("standalone", f"--data={tmp_path / name}", f"--port={port}")
-            command += f"--http-port={free_port()}", f"--kafka-port={kafka_ports[name]}"
-            child = start(name, command, tmp_path / f"{name}.log", {**tree_environment(), **more})
-            stack.callback(stop, [child])
-            child.wait_until_ready(READY)
-            found[name] = f"magnetar://{LOOPBACK}:{port}"
-        yield found
+REMEDY = "upgrade all brokers of that cluster to release 0.6 or newer"
 
 
 async def fail_over(client, target):
@@ -63,87 +39,72 @@ async def fail_over(client, target):
     return found[-1]
 
 
-@pytest.mark.parametrize(
-    ("source", "target", "asked"),
-    [("new", "old", "old"), ("new", "old", "new"), ("old", "new", "new")],
-)
-async def test_a_failover_says_that_values_may_be_missing(urls, source, target, asked):
-    async with Client(urls[source]) as active, Client(urls[target]) as standby:
-        clients = {source: active, target: standby}
-        await join(clients, urls, source)
-        async with await active.create_producer("prices") as producer:
-            await producer.send(b"1", partition_key="apple")
-        await active.admin.topics.compact("prices")
-        await eventually(lambda: standby.admin.policies.get(namespace=NAMESPACE), timeout_s=90)
+@pytest.mark.parametrize(("source", "target"), [("new", "old"), ("old", "new")])
+async def test_a_failover_brings_values_groups_and_acls(tmp_path, source, target):
+    ports = {"old": free_port(), "new": free_port()}
+    denial = Acl("User:alice", "all", "topic", "salaries", permission="deny")
+    with ExitStack() as stack:
+        urls = {
+            name: stack.enter_context(site(tmp_path, name, f"--kafka-port={port}"))
+            for name, port in ports.items()
+        }
+        async with (
+            Client(urls[source]) as active,
+            Client(urls[target]) as standby,
+            connected(Address(LOOPBACK, ports[source])) as kafka,
+        ):
+            await join({source: active, target: standby}, urls, source)
+            await active.admin.policies.set({"replicate_subscriptions": True}, namespace=NAMESPACE)
+            await active.admin.acls.create(NAMESPACE, [denial])
+            async with await active.create_producer("prices") as producer:
+                await producer.send(b"1", partition_key="apple")
+            await active.admin.topics.compact("prices")
+            await active.admin.topics.create("t")
+            await kafka.produce("t", wire.batch(b"a", b"b"))
+            assert not await kafka.commit("g", "t", 1)
 
-        [gap] = (await fail_over(clients[asked], target)).gaps
+            async def lags() -> list[tuple[str, int | None]]:
+                return [(one.name, one.lag) for one in (await standby.admin.groups.list()).groups]
 
-        assert f"{target} may lack compacted values" in gap
-        async with await standby.create_table_view("prices") as prices:
-            assert dict(prices) == {"apple": b"1"}
+            await eventually(lags, [("g", 1)], timeout_s=90)
+            done = await fail_over(active, target)
+
+            assert (done.gaps, done.warnings) == ((), ())
+            assert await standby.admin.acls.list(NAMESPACE) == (denial,)
+            async with await standby.create_table_view("prices") as prices:
+                assert dict(prices) == {"apple": b"1"}
 
 
-async def test_a_failover_says_that_the_older_site_lacks_the_offsets_of_groups(urls, kafka_ports):
-    async with (
-        Client(urls["new"]) as new,
-        Client(urls["old"]) as old,
-        connected(Address(LOOPBACK, kafka_ports["new"])) as raw,
-    ):
-        await join({"new": new, "old": old}, urls, "new")
-        await new.admin.policies.set({"replicate_subscriptions": True}, namespace=NAMESPACE)
-        await new.admin.topics.create("t")
-        await raw.produce("t", wire.batch(b"a", b"b"))
-        assert not await raw.commit("g", "t", 1)
+async def test_a_site_and_a_broker_of_an_older_release_are_refused(tmp_path):
+    with site(tmp_path, "old", release="0.5.0") as old_url, site(tmp_path, "new") as new_url:
+        environment = tree_environment() | unpack("0.5.0", tmp_path / "release")
 
-        async def is_reported() -> bool:
-            return any(
-                "groups" in x.waiting for x in (await new.admin.topics.stats("t")).replication
+        async def at_old(line: str) -> str:
+            command = magnetar(*line.split(), f"--url={old_url}")
+            return await asyncio.to_thread(
+                subprocess.check_output, command, env=environment, text=True, timeout=60
             )
 
-        await eventually(is_reported, timeout_s=90)
+        async with Client(old_url) as old, Client(new_url) as new:
+            with pytest.raises(NotSupported, match=f"release 0.5.0, which is too old; {REMEDY}"):
+                await old.create_producer("t")
+            await new.admin.clusters.rename("new")
+            await new.admin.clusters.create("old", old_url)
+            await new.admin.policies.set({"replication_clusters": "old,new"}, namespace=NAMESPACE)
+            await (await new.create_producer("t")).send(b"from new")
+            await at_old("admin clusters rename old")
+            await at_old(f"admin clusters create new {new_url}")
+            await at_old(f"admin policies set replication_clusters=old,new --namespace={NAMESPACE}")
+            await at_old("produce t -m old")
 
-        [gap] = (await fail_over(new, "old")).gaps
+            async def remedies() -> list[str]:
+                found = await new.admin.diagnose()
+                return [one.remedy for one in found if "replication to old" in one.problem]
 
-        assert "the offsets of consumer groups are not replicated" in gap
-        stats = await old.admin.topics.stats("t")
-        assert (stats.messages, stats.subscriptions) == (2, ())
+            async def is_refused_at_old() -> bool:
+                return REMEDY in await at_old("admin topics stats t --json")
 
-
-async def test_a_failover_says_that_the_older_site_lacks_users_and_acls(urls):
-    async with Client(urls["new"]) as new, Client(urls["old"]) as old:
-        await join({"new": new, "old": old}, urls, "new")
-        denial = Acl("User:alice", "all", "topic", "salaries", permission="deny")
-        await new.admin.acls.create(NAMESPACE, [denial])
-        await new.admin.users.create("alice", "a password", tenant="public")
-
-        acls, users = (await fail_over(new, "old")).warnings
-
-        assert "old ignores the ACLs of public/default" in acls
-        assert "old lacks 1 of the users that public has in new, such as 'alice'" in users
-        assert (await fail_over(new, "new")).warnings == ()
-        assert await new.admin.acls.list(NAMESPACE) == (denial,)
-
-        await new.admin.acls.delete(NAMESPACE, AclFilter(principal="User:alice"))
-        await new.admin.users.delete("alice", tenant="public")
-        assert (await fail_over(new, "old")).warnings == ()
-
-
-async def test_the_older_site_gets_a_large_message_and_keeps_sharing_policies(urls, tmp_path):
-    name, large = "max_message_size_bytes", Random(1).randbytes(23 << 20)
-    async with Client(urls["new"]) as new, Client(urls["old"]) as old:
-        await new.admin.policies.set({name: 24 << 20, "retention_minutes": -1}, namespace=NAMESPACE)
-        await join({"new": new, "old": old}, urls, "new")
-        async with await new.create_producer("images") as producer:
-            await producer.send(large)
-            await producer.send(b"last")
-        await eventually(lambda: old.admin.policies.get(namespace=NAMESPACE), timeout_s=90)
-
-        assert not (await fail_over(new, "old")).gaps
-
-        assert (await old.admin.policies.get(namespace=NAMESPACE))[name] == 8 << 20
-        assert (await new.admin.policies.get(namespace=NAMESPACE))[name] == 24 << 20
-    older = {"PYTHONPATH": f"{tmp_path}:{tmp_path / 'client'}", "PYTHONSAFEPATH": "1"}
-    for url in urls.values():
-        command = [sys.executable, "-c", OLDER_READER, url]
-        sizes = await asyncio.to_thread(subprocess.check_output, command, env=older, timeout=60)
-        assert sizes.split() == [b"%d" % len(large), b"4"]
+            await eventually(remedies, [REMEDY], timeout_s=90)
+            await eventually(is_refused_at_old, timeout_s=90)
+            stats = await new.admin.topics.stats("t")
+            assert (stats.messages, stats.replication[0].backlog_messages) == (1, 1)

@@ -1,4 +1,4 @@
-"""Permissions of users in a cluster that still has a real broker of an earlier release."""
+"""Permissions of users in a cluster that still has a real broker of the previous release."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from functools import partial
 import pytest
 
 from magnetar import AuthenticationBasic, AuthenticationToken, Client
-from magnetar.admin.acl_values import Acl
 from magnetar.errors import NotSupported, Unauthorized
 from server.local.commands import READY, magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import start, stop
 from tests.broker.access.guarded import KEY, SECRET
+from tests.compatibility.mixed import PREVIOUS
 from tests.releases import unpack
 from tests.support.waiting import eventually
 
@@ -25,9 +25,9 @@ ACCESS = ("--access-control=enforce", "--token-key=env:CLUSTER_KEY", "--superuse
 
 
 @pytest.fixture
-def urls(tmp_path, release):
-    """The URLs of a broker of the release and of one of this tree."""
-    released = unpack(release, tmp_path)
+def urls(tmp_path):
+    """The URLs of a broker of that release and of one of this tree."""
+    released = unpack(PREVIOUS, tmp_path)
     children = []
     found = []
     with ProcessCluster(tmp_path / "cluster", brokers=1, environment=released) as cluster:
@@ -58,26 +58,6 @@ async def allowed_is(expected: bool, urls: list[str], user: str) -> bool:
     return answers == {expected}
 
 
-@pytest.mark.parametrize("release", ["0.4.0"])
-async def test_both_releases_obey_new_permissions_and_ignore_an_older_grant(urls):
-    root = AuthenticationToken(KEY.sign({"sub": "root"}))
-    async with (
-        Client(urls[0], authentication=root) as old,
-        Client(urls[1], authentication=root) as new,
-    ):
-        await old.admin.topics.create("orders")
-        for client, name in ((old, "earlier"), (new, "later")):
-            await client.admin.users.create(name, PASSWORD, tenant="public")
-            await client.admin.permissions.grant(f"public/{name}", ["consume"], namespace=NAMESPACE)
-        await eventually(partial(allowed_is, True, urls, "public/later"), timeout_s=90)
-        assert await allowed_is(False, urls, "public/earlier")
-
-        denial = Acl(f"User:{NAMESPACE}/later", "all", "topic", "orders", permission="deny")
-        await new.admin.acls.create(NAMESPACE, [denial])
-        await eventually(partial(allowed_is, False, urls, "public/later"), timeout_s=90)
-
-
-@pytest.mark.parametrize("release", ["0.6.0"])
 async def test_two_older_users_of_one_name_keep_the_grant_that_they_share(urls):
     root = AuthenticationToken(KEY.sign({"sub": "root"}))
     async with (

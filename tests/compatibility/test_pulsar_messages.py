@@ -1,4 +1,4 @@
-"""The SDKs of earlier releases, from git, read what other systems' clients have written."""
+"""The SDK of the previous release, from git, reads what other systems' clients have written."""
 
 from __future__ import annotations
 
@@ -13,21 +13,10 @@ import pulsar
 import pytest
 
 from tests.broker.protocols.pulsar.cluster import BATCHED, new_topic, running_cluster
-from tests.releases import extract
+from tests.compatibility.mixed import PREVIOUS
+from tests.releases import COMMITS, extract
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.parametrize(
-        ("revision", "version"),
-        [
-            ("01a0faf", "0.2.0"),
-            ("946a2738", "0.3.0.dev0"),
-            ("7faedef1", "0.4.0"),
-            ("21ef4c90", "0.5.0"),
-            ("de18130a", "0.6.0"),
-        ],
-    ),
-]
+pytestmark = pytest.mark.slow
 
 PROGRAM = """
 import json, sys
@@ -43,8 +32,8 @@ print(json.dumps([magnetar.__version__, *found]))
 """
 
 
-def read_with_old_sdk(folder: Path, revision: str, cluster, topic: str, count: int) -> list:
-    extract(revision, folder, "client")
+def read_with_old_sdk(folder: Path, cluster, topic: str, count: int) -> list:
+    extract(COMMITS[PREVIOUS], folder, "client")
     url = f"magnetar://{cluster.nodes[0].address}"
     output = subprocess.check_output(
         [sys.executable, "-c", PROGRAM, url, topic, str(count)],
@@ -54,7 +43,7 @@ def read_with_old_sdk(folder: Path, revision: str, cluster, topic: str, count: i
     return json.loads(output)
 
 
-def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path, revision, version):
+def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path):
     with running_cluster(kafka_port=0) as cluster:
         sent, settings = [], {"bootstrap.servers": str(cluster.nodes[0].kafka_address)}
         for compression in ("none", "gzip", "snappy", "lz4", "zstd"):
@@ -64,12 +53,12 @@ def test_consumers_and_readers_get_every_compression_of_kafka(tmp_path, revision
                 producer.produce("t", *sent[-1][:2], headers=sent[-1][2])
             assert not producer.flush(30)
 
-        found = read_with_old_sdk(tmp_path, revision, cluster, "t-partition-0", len(sent))
+        found = read_with_old_sdk(tmp_path, cluster, "t-partition-0", len(sent))
 
-    assert found == [version, sent, sent]
+    assert found == [PREVIOUS, sent, sent]
 
 
-def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path, revision, version):
+def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path):
     with running_cluster() as cluster:
         client, topic, sent = cluster.pulsar_client(), new_topic(), []
         for compression in pulsar.CompressionType.__members__.values():
@@ -81,6 +70,6 @@ def test_consumers_and_readers_get_every_compression_of_pulsar(tmp_path, revisio
                     producer.send_async(text.encode(), None, properties, key)
                 producer.flush()
 
-        found = read_with_old_sdk(tmp_path, revision, cluster, topic, len(sent))
+        found = read_with_old_sdk(tmp_path, cluster, topic, len(sent))
 
-    assert found == [version, sent, sent]
+    assert found == [PREVIOUS, sent, sent]

@@ -3,47 +3,41 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import contextmanager
+import subprocess
+import sys
 
 import pytest
 
 from magnetar import Client
-from magnetar.errors import NotSupported
-from server.local.commands import READY, magnetar, tree_environment
-from server.local.ports import LOOPBACK, free_port
-from server.local.processes import start, stop
 from tests import releases
-from tests.broker.service.restoring.support import WAIT_MS, back_up, backlog, send
+from tests.broker.service.restoring.support import WAIT_MS, backlog
+from tests.compatibility.mixed import server
 from tests.server.commands import succeed
 
 pytestmark = pytest.mark.slow
 
 ORDERS = [b"order %d" % number for number in range(10)]
-
-
-@contextmanager
-def standalone(folder, name, environment):
-    port = free_port()
-    command = magnetar("standalone", f"--data={folder / 'data'}", f"--port={port}")
-    command += [f"--admin-port={free_port()}", f"--backup-store={folder / 'store'}"]
-    child = start(name, command, folder / f"{name}.log", tree_environment() | environment)
-    try:
-        child.wait_until_ready(READY)
-        yield f"magnetar://{LOOPBACK}:{port}"
-    finally:
-        stop([child])
+OLDER_PROGRAM = f"""
+import sys, time, magnetar.sync
+with magnetar.sync.Client(sys.argv[1]) as client:
+    with client.subscribe("orders", "s") as consumer, client.create_producer("orders") as producer:
+        for order in {ORDERS}:
+            producer.send(order)
+        consumer.acknowledge_many([consumer.receive({WAIT_MS}) for _ in range(4)])
+    print(client.admin.backups.start().backup_id)
+    while client.admin.backups.status().latest.state != "complete":
+        time.sleep(0.1)
+"""
 
 
 async def test_a_deleted_topic_returns_while_others_are_in_use_and_its_consumer_continues(tmp_path):
-    with standalone(tmp_path, "old", releases.unpack("0.4.0", tmp_path / "release")) as url:
-        async with Client(url) as client, await client.subscribe("orders", "s") as consumer:
-            await send(client, "orders", *ORDERS)
-            await consumer.acknowledge_many([await consumer.receive(WAIT_MS) for _ in range(4)])
-            backup_id = await back_up(client)
-            with pytest.raises(NotSupported):
-                await client.admin.backups.restore_topic("orders")
+    older = releases.unpack("0.4.0", tmp_path / "release")
+    arguments = "standalone", f"--data={tmp_path / 'data'}", f"--backup-store={tmp_path / 'store'}"
+    with server(tmp_path / "old.log", *arguments, environment=older) as url:
+        command = [sys.executable, "-c", OLDER_PROGRAM, url]
+        backup_id = subprocess.check_output(command, env=older, text=True, timeout=120).strip()
 
-    with standalone(tmp_path, "new", {}) as url:
+    with server(tmp_path / "new.log", *arguments) as url:
         async with Client(url) as client:
             await client.admin.topics.delete("orders", force=True)
             consumer = await client.subscribe("other", "s")
