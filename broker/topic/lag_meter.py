@@ -64,7 +64,7 @@ def unloaded_lag(backlog_messages: int, oldest_ms: int) -> Lag:
 
 
 def sum_of_lags(partitions: Sequence[Lag | None]) -> Lag | None:
-    """Sum one or more partitions. The sum is unknown if an older broker serves any of them."""
+    """Sum one or more partitions. The sum is unknown if the lag of any of them is."""
     known = [one for one in partitions if one is not None]
     if len(known) < len(partitions):
         return None

@@ -37,7 +37,7 @@ from broker.topic.log.priority_reader import PriorityReader
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.rates.rate_queue import RateQueue
-from broker.topic.state.redelivery import History
+from broker.topic.state.redelivery import FailureHistory
 from ledger.position import Position
 from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock
@@ -431,7 +431,7 @@ class Dispatcher(Generic[C]):
         self._outcomes.take_back_unused(consumer, in_progress)
 
     def take_back_untracked(
-        self, entry: StoredEntry, mask: int, before: History, failure: Failure
+        self, entry: StoredEntry, mask: int, before: FailureHistory, failure: Failure
     ) -> None:
         """Like `take_back`, for messages that are no longer tracked as in flight."""
         self._outcomes.take_back_untracked(entry, mask, before, failure)
@@ -444,7 +444,7 @@ class Dispatcher(Generic[C]):
         """Let the queued redeliveries wait again, so that earlier messages that return go first."""
         self._outstanding.put_back_redeliveries(self._host.progress.cursor)
 
-    def dead_letter(self, entry: StoredEntry, mask: int, history: History) -> None:
+    def dead_letter(self, entry: StoredEntry, mask: int, history: FailureHistory) -> None:
         self._outcomes.dead_letter(entry, mask, history.count, history.reason)
 
     def assume_sent_below(self, ordinal: int) -> None:

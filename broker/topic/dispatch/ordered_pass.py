@@ -17,7 +17,7 @@ from broker.topic.log.chunk_positions import chunk_in
 from broker.topic.log.entry_keys import keys_of, single_keys
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import full_mask, lowest_bits
-from broker.topic.state.redelivery import NEVER_FAILED, History
+from broker.topic.state.redelivery import NEVER_FAILED, FailureHistory
 from magnetar.errors import InvalidFrame
 from magnetar.runtime.clock import Clock
 
@@ -185,7 +185,7 @@ class OrderedPass:
             return False
         if not self._sender.progress.counts.pending:
             return True
-        history = History(part.redelivered, reason=part.reason)
+        history = FailureHistory(part.redelivered, reason=part.reason)
         return bool(self._outcomes.postpone_pending(body, bit, entry.keys, history))
 
     def _bypass_idle_owners(self) -> None:
@@ -315,7 +315,7 @@ class OrderedPass:
             return None
 
     def _route_redelivered(
-        self, entry: StoredEntry, keys: Keys | None, mask: int, history: History
+        self, entry: StoredEntry, keys: Keys | None, mask: int, history: FailureHistory
     ) -> Piece | None:
         """Route messages that were just read from the log, but have failed before.
 
@@ -332,7 +332,9 @@ class OrderedPass:
             return None
         return Piece(entry, mask & ~keyed, history.count, history.reason, keys)
 
-    def _set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: History) -> None:
+    def _set_aside(
+        self, entry: StoredEntry, keys: Keys, mask: int, history: FailureHistory
+    ) -> None:
         self._outstanding.set_aside(entry, keys, mask, history)
         self._sender.cache.put(entry)
 
@@ -351,5 +353,5 @@ class OrderedPass:
             if found.unrestricted:
                 self._queue([piece._replace(mask=found.unrestricted)])
             if found.aside:
-                history = History(piece.redelivered, reason=piece.reason)
+                history = FailureHistory(piece.redelivered, reason=piece.reason)
                 self._set_aside(piece.entry, piece.keys, found.aside, history)

@@ -15,7 +15,7 @@ from broker.topic.dispatch.in_flight import Keys
 from broker.topic.dispatch.outstanding import Outstanding, Returned
 from broker.topic.dispatch.waiting import Wait
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.redelivery import History, first_bytes
+from broker.topic.state.redelivery import FailureHistory, first_bytes
 from magnetar.dead_letter import MAX_REASON_BYTES
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -134,7 +134,7 @@ class OutcomeHandler:
             self.take_back(old, key, -1, UNUSED)
 
     def take_back_untracked(
-        self, entry: StoredEntry, mask: int, before: History, failure: Failure
+        self, entry: StoredEntry, mask: int, before: FailureHistory, failure: Failure
     ) -> None:
         """Queue delivered messages for redelivery, although they are not recorded as in flight.
 
@@ -146,7 +146,7 @@ class OutcomeHandler:
         self._requeue(returned, mask, before.count, before.reason, failure)
 
     def defer_if_needed(
-        self, entry: StoredEntry, mask: int, keys: Keys | None, history: History
+        self, entry: StoredEntry, mask: int, keys: Keys | None, history: FailureHistory
     ) -> bool:
         """Postpone failed messages if their delay has not ended or they must be dead-lettered.
 
@@ -171,12 +171,14 @@ class OutcomeHandler:
             self._progress.suspect(returned.first_ordinal, mask)
         delay_ms = round(failure.delay_s * 1000)
         due_ms = self._clock.wall_ms() + delay_ms if delay_ms else 0
-        history = History(redelivered + failure.counted, due_ms, delay_ms, reason, blocks_key)
+        history = FailureHistory(
+            redelivered + failure.counted, due_ms, delay_ms, reason, blocks_key
+        )
         if failure.counted or failure.delay_s > 0:
             self._progress.fail(returned.first_ordinal, mask, history)
         self._wait(returned, mask, history, failure.delay_s)
 
-    def _wait(self, returned: Returned, mask: int, history: History, delay_s: float) -> None:
+    def _wait(self, returned: Returned, mask: int, history: FailureHistory, delay_s: float) -> None:
         """Let messages wait for a transaction, dead-lettering, a delay or a consumer."""
         pending = mask & self._progress.counts.pending_in(returned.first_ordinal)
         if pending and pending != mask:
@@ -202,7 +204,7 @@ class OutcomeHandler:
             self._arm()
 
     def postpone_pending(
-        self, entry: StoredEntry, mask: int, keys: Keys | None, history: History
+        self, entry: StoredEntry, mask: int, keys: Keys | None, history: FailureHistory
     ) -> int:
         """Postpone those that became pending while they were queued, and return the others."""
         if pending := mask & self._progress.counts.pending_in(entry.first_ordinal):
@@ -249,7 +251,7 @@ class OutcomeHandler:
         """Dead-letter the messages that wait for a redelivery which the limit no longer allows."""
         limit = self._host.max_deliveries
         exhausted = [
-            (entry, part.mask, History(part.redelivered, reason=part.reason))
+            (entry, part.mask, FailureHistory(part.redelivered, reason=part.reason))
             for entry in (self._outstanding.waiting if limit else ())
             for part in entry.parts
             if part.wait in (Wait.READY, Wait.TIME) and part.redelivered >= limit

@@ -24,7 +24,7 @@ from broker.topic.log.priority_reader import PrioritizedEntry, priorities_of
 from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import Cursor, full_mask
-from broker.topic.state.redelivery import History
+from broker.topic.state.redelivery import FailureHistory
 
 Order = KeyOrder[Consumer, WaitingEntry]
 WaitingKey = KeyState[Consumer, WaitingEntry]
@@ -316,7 +316,7 @@ class Outstanding:
         assert self.order is not None
         return self.order.route(keys, mask, capacity)
 
-    def set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: History) -> None:
+    def set_aside(self, entry: StoredEntry, keys: Keys, mask: int, history: FailureHistory) -> None:
         """Let messages that were just read wait in the queues of their keys."""
         assert self.order is not None
         first = entry.first_ordinal
@@ -358,7 +358,7 @@ class Outstanding:
         self.in_flight.transfer(key, mask, old, new)
 
     def wait(
-        self, returned: Returned, mask: int, history: History, wait: Wait, due_s: float
+        self, returned: Returned, mask: int, history: FailureHistory, wait: Wait, due_s: float
     ) -> None:
         """Let returned messages wait. `due_s` counts only for `Wait.TIME`."""
         key, first, count, keys, was_in_flight = returned

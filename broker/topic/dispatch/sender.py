@@ -34,7 +34,7 @@ from broker.topic.log.filtered_log import ENTRY_COST_BYTES, FilteredLog
 from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import lowest_bits
-from broker.topic.state.redelivery import History
+from broker.topic.state.redelivery import FailureHistory
 from broker.topic.traffic import TrafficCounter
 from magnetar.runtime.clock import Clock
 
@@ -291,7 +291,7 @@ class Sender:
         entry = piece.entry
         mask = self.deliverable(entry, piece.mask)
         if self.progress.counts.pending:
-            history = History(piece.redelivered, reason=piece.reason)
+            history = FailureHistory(piece.redelivered, reason=piece.reason)
             mask = self.outcomes.postpone_pending(entry, mask, piece.keys, history)
         if mask and self.may_be_chunk(entry):
             consumer = self.chunk_consumer(entry, consumer)

@@ -28,7 +28,7 @@ from broker.topic.schedule.runs import scan
 from broker.topic.schedule.runs.blocks import Name, Status
 from broker.topic.schedule.runs.builder import RunBuilder
 from broker.topic.schedule.runs.reader import RunReader
-from broker.topic.schedule.runs.run import Run
+from broker.topic.schedule.runs.run import SortedRun
 from ledger.schedule_runs import Covered
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.errors import MagnetarError, NotOwner, SessionExpired
@@ -137,8 +137,8 @@ class Compactor:
         still stored elsewhere, because deleting the run would undo that change.
         """
         oldest_ledger = self._oldest_ledger()
-        obsolete: list[Run] = []
-        kept: list[Run] = []
+        obsolete: list[SortedRun] = []
+        kept: list[SortedRun] = []
         for run in self._core.runs.values():
             changed = run.footer.names.changed
             is_named = not changed.is_empty and changed.last.ledger_id >= oldest_ledger
@@ -153,7 +153,7 @@ class Compactor:
             obsolete = [run for run in obsolete if run not in overriding]
         return [run.ledger_id for run in obsolete]
 
-    def merge(self, runs: Sequence[Run]) -> asyncio.Task[None]:
+    def merge(self, runs: Sequence[SortedRun]) -> asyncio.Task[None]:
         """Start merging these sorted runs into one."""
         assert self._merging is None, "a merge is already running"
         self._merged = {run.ledger_id for run in runs}
@@ -162,7 +162,7 @@ class Compactor:
         )
         return self._merging
 
-    def _worth_merging(self) -> list[Run]:
+    def _worth_merging(self) -> list[SortedRun]:
         runs, limits = list(self._core.runs.values()), self._limits
         live = {run.ledger_id: _live_bytes(run) for run in runs}
         if len(runs) > limits.schedule_runs:
@@ -176,7 +176,7 @@ class Compactor:
         if sum(run.size_bytes for run in runs) < 2 * all_live + limits.schedule_garbage_bytes:
             return []
         runs.sort(key=lambda run: live[run.ledger_id] / max(run.footer.message_bytes, 1))
-        chosen: list[Run] = []
+        chosen: list[SortedRun] = []
         size_bytes = 0
         for run in runs:
             size_bytes += live[run.ledger_id]
@@ -213,7 +213,7 @@ class Compactor:
             self._flushing = None
             self._changed()
 
-    async def write_table(self, frozen: Frozen) -> Run:
+    async def write_table(self, frozen: Frozen) -> SortedRun:
         """Write the frozen memtable to the bookies as a sorted run. Write errors propagate."""
         builder = RunBuilder(self._limits.schedule_blocks)
         writer = await self._store.begin()
@@ -261,7 +261,7 @@ class Compactor:
     def _is_needed(self, place: SchedulePlace) -> bool:
         return self._core.is_needed(place, self._oldest_ledger())
 
-    async def _until_written(self, write: Callable[[], Awaitable[Run]]) -> Run:
+    async def _until_written(self, write: Callable[[], Awaitable[SortedRun]]) -> SortedRun:
         """Call `write` until it succeeds, and return the sorted run that it wrote.
 
         Even LedgerFenced is retried, because a bookie also fences its ledgers after losing its
@@ -293,12 +293,16 @@ class Compactor:
         return self._flushing is not None and self._merging is not None
 
     async def _completed(
-        self, writer: RunSink, builder: RunBuilder, replaced: Sequence[Run], covered: Covered | None
-    ) -> Run:
+        self,
+        writer: RunSink,
+        builder: RunBuilder,
+        replaced: Sequence[SortedRun],
+        covered: Covered | None,
+    ) -> SortedRun:
         footer, body = builder.footer()
         await writer.write(body)
         written = await writer.complete([run.ledger_id for run in replaced], covered)
-        return Run(written.ledger_id, written.size_bytes, footer, self._core.taken_up_to)
+        return SortedRun(written.ledger_id, written.size_bytes, footer, self._core.taken_up_to)
 
     def _fail_topic(self, task_name: str, error: Exception) -> None:
         """Close the topic after a failed flush or merge.
@@ -314,7 +318,7 @@ class Compactor:
 
     # --- merging
 
-    async def _merge(self, runs: Sequence[Run]) -> None:
+    async def _merge(self, runs: Sequence[SortedRun]) -> None:
         try:
             run = await self._until_written(lambda: self.write_merged(runs))
             self._core.replace_runs([one.ledger_id for one in runs], run)
@@ -325,7 +329,7 @@ class Compactor:
             self._merged.clear()
             self._changed()
 
-    async def write_merged(self, runs: Sequence[Run]) -> Run:
+    async def write_merged(self, runs: Sequence[SortedRun]) -> SortedRun:
         """Merge these sorted runs into a new one, and return it. Read and write errors
         propagate.
         """
@@ -352,7 +356,9 @@ class Compactor:
             writer.abandon(f"writing the run failed: {error}")
             raise
 
-    async def _kept_names(self, runs: Sequence[Run], fired: ScheduleMark) -> AsyncIterator[Name]:
+    async def _kept_names(
+        self, runs: Sequence[SortedRun], fired: ScheduleMark
+    ) -> AsyncIterator[Name]:
         """Yield the entries of the message id index that a merge must keep.
 
         The entry of a pending message is always kept. The entry of a cancelled or rescheduled
@@ -385,7 +391,7 @@ async def _put(writer: RunSink, block: bytes | None) -> None:
         await yield_to_loop()
 
 
-def _live_bytes(run: Run) -> int:
+def _live_bytes(run: SortedRun) -> int:
     """Estimate the size of the messages in a sorted run that are still pending."""
     count = run.footer.messages.count
     return run.footer.message_bytes * run.messages.left // count if count else 0

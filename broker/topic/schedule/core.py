@@ -33,7 +33,7 @@ from enum import Enum
 from itertools import count
 from typing import Final, NamedTuple, Protocol
 
-from broker.topic.schedule.history import History
+from broker.topic.schedule.history import ChangeHistory
 from broker.topic.schedule.in_flight import InFlight
 from broker.topic.schedule.late import LATE_MS, Late, LateMessages
 from broker.topic.schedule.memtable import Memtable
@@ -47,7 +47,7 @@ from broker.topic.schedule.records import (
     Target,
 )
 from broker.topic.schedule.runs.due import Due
-from broker.topic.schedule.runs.run import Run
+from broker.topic.schedule.runs.run import SortedRun
 from broker.topic.schedule.tombstones import TombstoneStream
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.runtime.network import Buffer
@@ -83,7 +83,7 @@ class Known(NamedTuple):
     mark: ScheduleMark
 
 
-class Source(Protocol):
+class PendingMessages(Protocol):
     """A sequence of pending messages in delivery order.
 
     It is either a batch in memory or a sorted run on the bookies.
@@ -166,9 +166,9 @@ class ScheduleCore:
         """
         self.count = 0
         """Number of pending messages."""
-        self.runs: dict[int, Run] = {}
+        self.runs: dict[int, SortedRun] = {}
         """The completely written sorted runs, by ledger id."""
-        self._heap: list[tuple[int, int, int, Source]] = []
+        self._heap: list[tuple[int, int, int, PendingMessages]] = []
         self._ties = count()
         self._active = Memtable()
         self.unflushed_records = 0
@@ -178,7 +178,7 @@ class ScheduleCore:
         self._tombstones = TombstoneStream()
         self._in_flight: InFlight[_Admitted | _Cancelling | _Moving] = InFlight()
         self._changing: set[SchedulePlace] = set()
-        self.history = History()
+        self.history = ChangeHistory()
         self.late = LateMessages()
 
     # --- requests
@@ -324,7 +324,7 @@ class ScheduleCore:
         else:
             batch.release()
 
-    def _follow(self, source: Source) -> None:
+    def _follow(self, source: PendingMessages) -> None:
         head = source.head
         if head is not None:
             heapq.heappush(self._heap, (*head, next(self._ties), source))
@@ -397,7 +397,7 @@ class ScheduleCore:
         if head is None:
             return True
         source = self._heap[0][3]
-        if not isinstance(source, Run):
+        if not isinstance(source, SortedRun):
             return True
         return source.ready and self._find_tombstone(head) is not None
 
@@ -444,7 +444,7 @@ class ScheduleCore:
         if head is None or not now_ms < head[0] <= self.floor_ms:
             return None
         source = self._heap[0][3]
-        if isinstance(source, Run):
+        if isinstance(source, SortedRun):
             return None
         due = source.current()
         requested_ms = due.view.deliver_at_ms(due.batch_index)
@@ -485,7 +485,7 @@ class ScheduleCore:
                 self._held_back_ms = max(self._held_back_ms, held_back_ms)
                 break
             source = self._heap[0][3]
-            if isinstance(source, Run):
+            if isinstance(source, SortedRun):
                 has_tombstone = self._find_tombstone(head) if source.ready else None
                 if has_tombstone is None:
                     break
@@ -554,7 +554,7 @@ class ScheduleCore:
         self._frozen_sequence = self.stored_sequence
         return self._frozen
 
-    def finish_flush(self, run: Run | None) -> None:
+    def finish_flush(self, run: SortedRun | None) -> None:
         """Replace the frozen memtable with the sorted run that it was flushed to.
 
         `run` is None if there was nothing to write.
@@ -599,7 +599,7 @@ class ScheduleCore:
             return True  # the run that is being written will list it in its index
         return any(run.footer.names.every.holds(place) for run in self.runs.values())
 
-    def replace_runs(self, retired_ids: Iterable[int], run: Run | None) -> None:
+    def replace_runs(self, retired_ids: Iterable[int], run: SortedRun | None) -> None:
         """Remove the sorted runs with these ledger ids, and add `run` unless it is None."""
         for ledger_id in retired_ids:
             retired = self.runs.pop(ledger_id, None)
@@ -610,7 +610,7 @@ class ScheduleCore:
             self._follow(run)
         self._tombstones.follow(self.runs.values())
 
-    def wanted(self, until_ms: int) -> Iterator[tuple[Run, bool, int]]:
+    def wanted(self, until_ms: int) -> Iterator[tuple[SortedRun, bool, int]]:
         """Yield the blocks that must be loaded to deliver the messages due by `until_ms`.
 
         Each item is (sorted run, whether the block holds tombstones, block number).
@@ -635,7 +635,7 @@ class ScheduleCore:
             self.next_sequence, next_sequence, self.taken_up_to.sequence + 1, covered_sequence
         )
 
-    def resume_run(self, run: Run) -> None:
+    def resume_run(self, run: SortedRun) -> None:
         """Add an existing sorted run during recovery.
 
         The run's cursors must have loaded their current blocks. Call this before `replay`.

@@ -16,7 +16,7 @@ FRESH_BYTES: Final = 250
 Record = tuple[int, int]
 
 
-class History:
+class ChangeHistory:
     """Remembers the current sort key of each rescheduled message, and None for each cancelled one.
 
     A change is called *fresh* until it is flushed to a sorted run. A fresh change is kept as long

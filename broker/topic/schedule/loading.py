@@ -9,7 +9,7 @@ from typing import Final
 
 from broker.topic.schedule.core import ScheduleCore
 from broker.topic.schedule.runs.reader import RunReader
-from broker.topic.schedule.runs.run import Run
+from broker.topic.schedule.runs.run import SortedRun
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -49,7 +49,7 @@ class BlockLoader:
                     self._load(key, run), name=f"block {number} of run {run.ledger_id}"
                 )
 
-    async def _load(self, key: tuple[int, bool, int], run: Run) -> None:
+    async def _load(self, key: tuple[int, bool, int], run: SortedRun) -> None:
         _, tombstones, number = key
         try:
             while self._core.runs.get(run.ledger_id) is run:

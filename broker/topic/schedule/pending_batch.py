@@ -126,7 +126,7 @@ class PendingBatch:
         self._withdrawn |= 1 << index
         self.left -= 1
 
-    # --- the `Source` protocol
+    # --- the `PendingMessages` protocol
 
     @property
     def head(self) -> tuple[int, int] | None:

@@ -8,16 +8,16 @@ from __future__ import annotations
 import heapq
 from collections.abc import Iterable
 
-from broker.topic.schedule.runs.run import Run
+from broker.topic.schedule.runs.run import SortedRun
 
 
 class TombstoneStream:
     """The merged tombstones of several sorted runs. Query it with increasing sort keys only."""
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, int, int, Run]] = []
+        self._heap: list[tuple[int, int, int, SortedRun]] = []
 
-    def follow(self, runs: Iterable[Run]) -> None:
+    def follow(self, runs: Iterable[SortedRun]) -> None:
         """Replace the set of sorted runs from which tombstones are read."""
         self._heap = [
             (*head, run.ledger_id, run) for run in runs if (head := run.tombstones.head) is not None

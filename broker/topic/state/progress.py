@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 from broker.topic.state.aborted_inputs import AbortedInputs
 from broker.topic.state.cursor import Cursor, OrdinalBitmap, full_mask
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
-from broker.topic.state.redelivery import History, RedeliveryCounts, records_of
+from broker.topic.state.redelivery import FailureHistory, RedeliveryCounts, records_of
 from broker.topic.state.state_records import (
     Acknowledged,
     CursorReset,
@@ -156,7 +156,7 @@ class Progress:
 
     # --- failing
 
-    def fail(self, first: int, mask: int, history: History) -> None:
+    def fail(self, first: int, mask: int, history: FailureHistory) -> None:
         """Replace the history of some messages of the entry that begins at the ordinal `first`."""
         self.counts.set(first, mask, history)
         self._note_failure(first)

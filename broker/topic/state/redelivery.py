@@ -29,7 +29,7 @@ COUNT_BYTES = 24
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class FailureHistory:
     """A message's failures so far. The fields are described in `RedeliveryCount`."""
 
     count: int = 0
@@ -47,7 +47,7 @@ class History:
         return max(0, min(self.due_ms - now_ms, self.delay_ms)) / 1000
 
 
-NEVER_FAILED = History()
+NEVER_FAILED = FailureHistory()
 
 
 class RedeliveryCounts:
@@ -76,7 +76,7 @@ class RedeliveryCounts:
         Changes are tracked for `take_changes` only if `recorded` is true.
         """
         self._recorded = recorded
-        self._histories: dict[int, dict[History, int]] = {}
+        self._histories: dict[int, dict[FailureHistory, int]] = {}
         self._changes: dict[int, int] = {}
         self._order = OrdinalHeap(self._histories)
         self._reasons = _Reasons()
@@ -130,7 +130,7 @@ class RedeliveryCounts:
         """Number of reasons truncated since the topic was loaded."""
         return self._reasons.shortened
 
-    def set(self, first_ordinal: int, mask: int, history: History) -> None:
+    def set(self, first_ordinal: int, mask: int, history: FailureHistory) -> None:
         """Record a failure of some messages of a log entry. `mask` is a bitmask of these messages.
 
         `history` replaces their previous history, with one exception: a message that already blocks
@@ -160,12 +160,12 @@ class RedeliveryCounts:
         self._put(
             counted.first_ordinal,
             counted.mask,
-            History(
+            FailureHistory(
                 counted.count, counted.due_ms, counted.delay_ms, counted.reason, counted.blocks_key
             ),
         )
 
-    def _put(self, first_ordinal: int, mask: int, history: History) -> None:
+    def _put(self, first_ordinal: int, mask: int, history: FailureHistory) -> None:
         histories = self._histories.get(first_ordinal)
         if histories is None:
             histories = self._histories[first_ordinal] = {}
@@ -179,14 +179,16 @@ class RedeliveryCounts:
             self._reasons.drop(history.reason)  # this history already holds a reference
         histories[history] = histories.get(history, 0) | mask
 
-    def _cut(self, histories: dict[History, int], history: History, left: int) -> None:
+    def _cut(
+        self, histories: dict[FailureHistory, int], history: FailureHistory, left: int
+    ) -> None:
         if left:
             histories[history] = left
         else:
             del histories[history]
             self._reasons.drop(history.reason)
 
-    def split(self, first_ordinal: int, mask: int) -> list[tuple[int, History]]:
+    def split(self, first_ordinal: int, mask: int) -> list[tuple[int, FailureHistory]]:
         """Group some messages of a log entry by their failure history.
 
         `mask` is a nonzero bitmask of the messages. The result has (bitmask, history) pairs, sorted
@@ -198,7 +200,7 @@ class RedeliveryCounts:
             return sorted(parts, key=_first_message)
         return self._split(first_ordinal, mask)
 
-    def _split(self, first_ordinal: int, mask: int) -> list[tuple[int, History]]:
+    def _split(self, first_ordinal: int, mask: int) -> list[tuple[int, FailureHistory]]:
         histories = self._histories.get(first_ordinal)
         if histories is None:
             return [(mask, NEVER_FAILED)]
@@ -362,7 +364,7 @@ def first_bytes(text: str, limit: int) -> str:
     return text if len(raw) <= limit else raw[:limit].decode(errors="ignore")
 
 
-def _record(first_ordinal: int, mask: int, history: History) -> RedeliveryCount:
+def _record(first_ordinal: int, mask: int, history: FailureHistory) -> RedeliveryCount:
     return RedeliveryCount(
         first_ordinal,
         mask,
@@ -374,5 +376,5 @@ def _record(first_ordinal: int, mask: int, history: History) -> RedeliveryCount:
     )
 
 
-def _first_message(part: tuple[int, History]) -> int:
+def _first_message(part: tuple[int, FailureHistory]) -> int:
     return part[0] & -part[0]

@@ -10,7 +10,7 @@ from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.failure import ABORTED, Failure
 from broker.topic.log.stored_entry import StoredEntry
-from broker.topic.state.redelivery import History
+from broker.topic.state.redelivery import FailureHistory
 from broker.topic.state.transaction_records import PendingEntry
 from broker.topic.subscriptions.aborts import Aborts
 from broker.topic.subscriptions.acknowledging import Acknowledging
@@ -134,7 +134,7 @@ class Redelivering:
             self._dispatcher.release_pending(key, one.mask)
             if self._view.has_untracked and self._view.span_of(key) is None:
                 for part, before in self._progress.counts.split(one.first_ordinal, one.mask):
-                    failed = History(before.count + 1, reason=ABORTED.reason)
+                    failed = FailureHistory(before.count + 1, reason=ABORTED.reason)
                     self._progress.fail(one.first_ordinal, part, failed)
         self._aborts.redelivering(entries, floor)
         self._writer.write_soon()

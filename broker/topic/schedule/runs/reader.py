@@ -21,7 +21,7 @@ from broker.topic.schedule.runs.blocks import (
     decode_tombstones,
 )
 from broker.topic.schedule.runs.due import Due
-from broker.topic.schedule.runs.run import Run, block_of, position_after
+from broker.topic.schedule.runs.run import SortedRun, block_of, position_after
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
 from metadata.topics import ScheduleRun
@@ -46,10 +46,10 @@ class RunReader:
         self._store = store
         self._names: OrderedDict[tuple[LedgerId, int], list[Name]] = OrderedDict()
 
-    async def open(self, run: ScheduleRun, after: ScheduleMark) -> Run:
+    async def open(self, run: ScheduleRun, after: ScheduleMark) -> SortedRun:
         """Open a sorted run, and position its cursors just past the sort key `after`."""
         (footer,) = await self._store.read(run.ledger_id, run.entries - 1, 1, 1)
-        opened = Run(run.ledger_id, run.size_bytes, decode_footer(footer), after)
+        opened = SortedRun(run.ledger_id, run.size_bytes, decode_footer(footer), after)
         while not (opened.messages.ready and opened.tombstones.ready):
             for number in opened.messages.wanted(_ALWAYS):
                 opened.messages.loaded(number, await self.messages(opened, number))
@@ -57,13 +57,13 @@ class RunReader:
                 opened.tombstones.loaded(number, await self.tombstones(opened, number))
         return opened
 
-    async def messages(self, run: Run, number: int) -> MarkBlock:
+    async def messages(self, run: SortedRun, number: int) -> MarkBlock:
         return decode_messages(await self._entry(run, number))
 
-    async def tombstones(self, run: Run, number: int) -> MarkBlock:
+    async def tombstones(self, run: SortedRun, number: int) -> MarkBlock:
         return decode_tombstones(await self._entry(run, run.first_tombstones + number))
 
-    async def names(self, run: Run, number: int) -> list[Name]:
+    async def names(self, run: SortedRun, number: int) -> list[Name]:
         key = run.ledger_id, number
         names = self._names.get(key)
         if names is None:
@@ -75,15 +75,15 @@ class RunReader:
             self._names.move_to_end(key)
         return names
 
-    async def _entry(self, run: Run, entry_id: int) -> bytes:
+    async def _entry(self, run: SortedRun, entry_id: int) -> bytes:
         return (await self._store.read(run.ledger_id, entry_id, 1, 1))[0]
 
-    async def find(self, runs: Iterable[Run], place: SchedulePlace) -> Name | None:
+    async def find(self, runs: Iterable[SortedRun], place: SchedulePlace) -> Name | None:
         """Return a message's latest index entry in these sorted runs, or None."""
         found = await asyncio.gather(*(self._find(run, place) for run in runs))
         return resolved([name for name in found if name is not None])
 
-    async def _find(self, run: Run, place: SchedulePlace) -> Name | None:
+    async def _find(self, run: SortedRun, place: SchedulePlace) -> Name | None:
         number = run.names_block_of(place)
         if number is None:
             return None
@@ -91,7 +91,7 @@ class RunReader:
         at = bisect_left(names, place, key=lambda name: name.place)
         return names[at] if at < len(names) and names[at].place == place else None
 
-    async def message(self, runs: Iterable[Run], mark: ScheduleMark) -> Due | None:
+    async def message(self, runs: Iterable[SortedRun], mark: ScheduleMark) -> Due | None:
         """Return the message with the sort key `mark`, or None if these sorted runs lack it.
 
         Tombstones are ignored, so the message may have been cancelled.
@@ -104,7 +104,11 @@ class RunReader:
         return None
 
     async def page(
-        self, run: Run, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
+        self,
+        run: SortedRun,
+        after: ScheduleMark,
+        limit: int,
+        convert: Callable[[ScheduleMark, Due], T],
     ) -> list[tuple[ScheduleMark, T]]:
         """Return at most `limit` messages of a sorted run, starting past the sort key `after`.
 
@@ -125,7 +129,7 @@ class RunReader:
         return found
 
     async def tombstone_marks(
-        self, run: Run, after: ScheduleMark, last: ScheduleMark
+        self, run: SortedRun, after: ScheduleMark, last: ScheduleMark
     ) -> set[ScheduleMark]:
         """Return the sort keys of a run's tombstones between `after` and `last`.
 
@@ -142,7 +146,7 @@ class RunReader:
 
     async def waiting(
         self,
-        runs: Sequence[Run],
+        runs: Sequence[SortedRun],
         after: ScheduleMark,
         limit: int,
         convert: Callable[[ScheduleMark, Due], T],

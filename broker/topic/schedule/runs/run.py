@@ -126,7 +126,7 @@ def position_after(block: MarkBlock, mark: ScheduleMark) -> int:
     )
 
 
-class Run:
+class SortedRun:
     """A sorted run: an immutable ledger of delayed messages and tombstones in delivery order.
 
     `messages` and `tombstones` are cursors. Both start after the last delivered message.
@@ -148,7 +148,7 @@ class Run:
         """Stop delivering messages from this sorted run, because it was merged or is obsolete."""
         self._retired = True
 
-    # --- the `Source` protocol
+    # --- the `PendingMessages` protocol
 
     @property
     def head(self) -> tuple[int, int] | None:

@@ -8,14 +8,16 @@ from collections.abc import AsyncIterator, Sequence
 from broker.topic.schedule.runs.blocks import MarkBlock, Name
 from broker.topic.schedule.runs.due import Due
 from broker.topic.schedule.runs.reader import RunReader, resolved
-from broker.topic.schedule.runs.run import Run, block_of, position_after
+from broker.topic.schedule.runs.run import SortedRun, block_of, position_after
 from magnetar.entry import ScheduleMark
 
 
 class _Scan:
     """Iterates over a sorted run's messages or tombstones, starting past the sort key `after`."""
 
-    def __init__(self, reader: RunReader, run: Run, after: ScheduleMark, tombstones: bool) -> None:
+    def __init__(
+        self, reader: RunReader, run: SortedRun, after: ScheduleMark, tombstones: bool
+    ) -> None:
         self._reader = reader
         self._run = run
         self._after = after
@@ -47,7 +49,7 @@ class _Scan:
 
 
 async def _merged(
-    reader: RunReader, runs: Sequence[Run], after: ScheduleMark, tombstones: bool
+    reader: RunReader, runs: Sequence[SortedRun], after: ScheduleMark, tombstones: bool
 ) -> AsyncIterator[tuple[ScheduleMark, _Scan]]:
     heap: list[tuple[int, int, int, _Scan]] = []
     for number, run in enumerate(runs):
@@ -65,7 +67,7 @@ async def _merged(
 
 
 async def messages_and_tombstones(
-    reader: RunReader, runs: Sequence[Run], after: ScheduleMark
+    reader: RunReader, runs: Sequence[SortedRun], after: ScheduleMark
 ) -> AsyncIterator[tuple[ScheduleMark, Due | None]]:
     """Yield the runs' messages and tombstones with sort keys after `after`, in order.
 
@@ -97,7 +99,7 @@ async def _beyond(
     return None
 
 
-async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
+async def names(reader: RunReader, runs: Sequence[SortedRun]) -> AsyncIterator[Name]:
     """Yield the latest index entry of each message in the sorted runs, ordered by message id."""
     heap: list[tuple[Name, int, AsyncIterator[Name]]] = []
     for number, run in enumerate(runs):
@@ -123,7 +125,7 @@ async def names(reader: RunReader, runs: Sequence[Run]) -> AsyncIterator[Name]:
         yield newest
 
 
-async def _names_of(reader: RunReader, run: Run) -> AsyncIterator[Name]:
+async def _names_of(reader: RunReader, run: SortedRun) -> AsyncIterator[Name]:
     for number in range(len(run.footer.names)):
         for name in await reader.names(run, number):
             yield name

@@ -11,12 +11,12 @@ from broker.topic.dispatch.outstanding import Outstanding, Piece, Returned
 from broker.topic.dispatch.waiting import Wait
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.state.cursor import Cursor
-from broker.topic.state.redelivery import History
+from broker.topic.state.redelivery import FailureHistory
 
 SHARED = Mode(SubscriptionKind.SHARED)
 EXCLUSIVE = Mode(SubscriptionKind.EXCLUSIVE)
 HOLDING = Mode(SubscriptionKind.SHARED, hold=True)
-FAILED = History(1, reason="busy", blocks_key=True)
+FAILED = FailureHistory(1, reason="busy", blocks_key=True)
 ALL = 0b111
 
 
@@ -114,6 +114,14 @@ def test_a_redelivery_overtakes_earlier_messages_unless_the_order_counts(mode, i
 
     assert drain(one, is_queue=is_queue) == [(number, ALL) for number in order]
     assert not one.has_undelivered
+
+
+def test_a_single_consumer_gets_a_returned_message_before_later_ones():
+    one = outstanding(EXCLUSIVE)
+    fail(one, FIRST)
+    one.queue_last([Piece(SECOND, ALL)], is_queue=False)
+
+    assert drain(one) == [(0, ALL), (1, ALL)]
 
 
 def test_pieces_that_interleave_are_queued_in_the_order_of_their_messages():

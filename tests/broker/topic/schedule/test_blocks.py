@@ -22,7 +22,7 @@ from broker.topic.schedule.runs.blocks import (
 )
 from broker.topic.schedule.runs.builder import RunBuilder
 from broker.topic.schedule.runs.due import Due
-from broker.topic.schedule.runs.run import MarkCursor, Run
+from broker.topic.schedule.runs.run import MarkCursor, SortedRun
 from magnetar.entry import Columns, EntryView, ScheduleMark, SchedulePlace, encode_batch, gather
 from magnetar.errors import CorruptRecord
 from magnetar.ids import LedgerId
@@ -114,7 +114,7 @@ def test_damaged_blocks_are_refused(name: str) -> None:
 def test_a_footer_locates_everything() -> None:
     bodies, footer = build()
 
-    run = Run(LedgerId(1), 0, footer, ScheduleMark(-1, -1))
+    run = SortedRun(LedgerId(1), 0, footer, ScheduleMark(-1, -1))
 
     assert (len(footer.messages), len(footer.tombstones), len(footer.names)) == (2, 2, 2)
     assert (footer.messages.count, footer.tombstones.count, footer.last) == (

@@ -16,7 +16,7 @@ from broker.topic.schedule.interface import ScheduleResult
 from broker.topic.schedule.pending_batch import PendingBatch
 from broker.topic.schedule.runs.blocks import MarkBlock
 from broker.topic.schedule.runs.reader import RunReader
-from broker.topic.schedule.runs.run import Run
+from broker.topic.schedule.runs.run import SortedRun
 from broker.topic.topic import Topic
 from ledger.schedule_runs import UNFINISHED
 from magnetar.entry import EntryView, SchedulePlace
@@ -498,7 +498,7 @@ async def test_a_list_holds_one_block_at_a_time(monkeypatch: pytest.MonkeyPatch)
                 for one in gc.get_objects()
             )
 
-        async def counted(reader: RunReader, run: Run, number: int) -> MarkBlock:
+        async def counted(reader: RunReader, run: SortedRun, number: int) -> MarkBlock:
             alive.append(large_entries() - before)
             return await read(reader, run, number)
 
