@@ -10,7 +10,6 @@ from ledger.position import Position
 from magnetar.errors import LedgerNotFound, NotFound
 from magnetar.ids import EntryId, LedgerId
 from metadata import paths
-from metadata.levels import LEVEL
 from metadata.store import MAX_VALUE_BYTES, child_names
 from metadata.topic_nodes import TopicVersion
 from metadata.topics import LedgerInfo, TopicRecord, TopicRepository, encode_topic
@@ -61,7 +60,7 @@ async def test_a_topic_with_20000_ledgers_is_opened_appended_to_trimmed_and_dele
     assert len(encode_topic(record)) > MAX_VALUE_BYTES
     async with world() as made:
         ground = made.ground
-        ground.topics = topics = Measured(ground.session, lambda: LEVEL)
+        ground.topics = topics = Measured(ground.session)
         await ground.ledgers.skip_to(LedgerId(FIRST + 20_000))
         await topics.create(TopicRecord(TOPIC))
         await topics.update(record, (await topics.get(TOPIC))[1])
