@@ -186,7 +186,7 @@ def standalone(directory: Path) -> Figures:
     """Measure the time from process start to the first durable message, and the memory then."""
     port, name = free_port(), f"standalone-{next(_numbers)}"
     command = magnetar(
-        "standalone", "--data", str(directory / name), "--port", str(port), "--admin-port",
+        "standalone", "--data", str(directory / name), "--port", str(port), "--http-port",
         str(free_port()),
     )  # fmt: skip
     began_s = time.perf_counter()

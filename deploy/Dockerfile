@@ -51,9 +51,8 @@ COPY . .
 RUN pip install --target /opt/magnetar --no-deps --upgrade . && chmod -R a+rX /opt/magnetar
 
 FROM python AS magnetar
-# Only copies of earlier Compose files need socat.
 RUN apt-get update \
-    && apt-get install --yes --no-install-recommends haproxy socat \
+    && apt-get install --yes --no-install-recommends haproxy \
     && rm -rf /var/lib/apt/lists/*
 ENV PYTHONPATH=/opt/magnetar PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 \
     PATH=/usr/local/bin:/usr/bin:/bin:/opt/magnetar/bin

@@ -43,24 +43,15 @@ Host = Annotated[str, typer.Option("--host", help="Interface to listen on.")]
 Port = Annotated[
     int, typer.Option("--port", min=0, max=65535, help="Port to listen on; 0 picks a free port.")
 ]
-
-
-def _http_port(process: str) -> Any:
-    """Declare the `--http-port` option of a server command, such as `BROKER`.
-
-    The option's former name, `--admin-port`, is accepted too.
-    """
-    variable = f"MAGNETAR_{process}_HTTP_PORT"
-    return typer.Option(
+HttpPort = Annotated[
+    int,
+    typer.Option(
         "--http-port",
         min=0,
         max=65535,
-        envvar=[variable, f"MAGNETAR_{process}_ADMIN_PORT"],
-        show_envvar=False,
         help="Port for health checks, metrics and administration over HTTP; 0 picks a free port.",
-    )
-
-
+    ),
+]
 Advertised = Annotated[
     str,
     typer.Option(
@@ -253,7 +244,7 @@ def standalone(
     data: DataFolder,
     host: Host = LOOPBACK,
     port: Port = 6650,
-    http_port: Annotated[int, _http_port("STANDALONE")] = 8080,
+    http_port: HttpPort = 8080,
     all_protocols: AllProtocols = False,
     pulsar_port: PulsarPort = None,
     kafka_port: KafkaPort = None,
@@ -301,7 +292,7 @@ def serve_metadata_command(
     data: DataFolder,
     host: Host = LOOPBACK,
     port: Port = 2180,
-    http_port: Annotated[int, _http_port("METADATA")] = 0,
+    http_port: HttpPort = 0,
     config: ConfigFile = None,
     changes: Changes = None,
     log_level: Level = LogLevel.INFO,
@@ -332,7 +323,7 @@ def bookie(
     data: DataFolder,
     host: Host = LOOPBACK,
     port: Port = 3181,
-    http_port: Annotated[int, _http_port("BOOKIE")] = 8000,
+    http_port: HttpPort = 8000,
     id: NodeId = "",
     rack: Annotated[
         str,
@@ -388,7 +379,7 @@ def broker(
     metadata: MetadataUrl,
     host: Host = LOOPBACK,
     port: Port = 6650,
-    http_port: Annotated[int, _http_port("BROKER")] = 8080,
+    http_port: HttpPort = 8080,
     id: NodeId = "",
     advertised: Advertised = "",
     listener: Listeners = None,

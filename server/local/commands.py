@@ -65,6 +65,5 @@ class Server:
         if self.role != "broker":
             command += ["--data", str(folder / self.name)]
         for protocol, port in self.other_ports.items():
-            # Tests also run older releases, which know only the former name of --http-port.
-            command += ["--admin-port" if protocol == "http" else f"--{protocol}-port", str(port)]
+            command += [f"--{protocol}-port", str(port)]
         return command

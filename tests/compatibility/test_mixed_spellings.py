@@ -35,7 +35,7 @@ def urls(tmp_path):
             for name, environment in (("old", released), ("new", tree_environment())):
                 port = free_port()
                 command = magnetar("broker", "--metadata", cluster.metadata_url, *ACCESS)
-                command += (f"--port={port}", f"--admin-port={free_port()}")
+                command += (f"--port={port}", f"--http-port={free_port()}")
                 command += ["--allow-open-metadata"] if name == "new" else []
                 log = cluster.directory / f"{name}.log"
                 children.append(start(name, command, log, {**environment, "CLUSTER_KEY": SECRET}))

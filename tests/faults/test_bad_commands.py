@@ -115,7 +115,7 @@ def test_a_broker_whose_port_is_taken_says_so_and_ends(tmp_path: Path, taken_por
         str(tmp_path),
         "--port",
         str(taken_port),
-        "--admin-port",
+        "--http-port",
         "0",
     ]
 

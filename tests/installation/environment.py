@@ -84,7 +84,7 @@ class Environment:
             "data",
             "--port",
             "0",
-            "--admin-port",
+            "--http-port",
             "0",
             "--all-protocols",
             *(f"--{protocol}-port=0" for protocol in USUAL_PORTS),

@@ -44,7 +44,7 @@ class Standalone:
                 str(self.data),
                 "--port",
                 str(self.port),
-                "--admin-port",
+                "--http-port",
                 str(self.admin_port),
                 *options,
             ],

@@ -243,7 +243,7 @@ def file(tmp_path: Path) -> Iterator[Path]:
     """As an editor on Windows saves it."""
     made = tmp_path / "magnetar.toml"
     made.write_bytes(
-        b'\xef\xbb\xbf[broker]\r\nAdmin-Port = 9000\r\nTail-Cache-Bytes = "1 GiB"\r\n'
+        b'\xef\xbb\xbf[broker]\r\nHttp-Port = 9000\r\nTail-Cache-Bytes = "1 GiB"\r\n'
         b'[broker.pull]\r\nwait_s = 5\r\n[bookie]\r\nreserve_bytes = "2 GiB"\r\n'
     )
     yield made
@@ -294,8 +294,8 @@ def test_a_wrong_option_in_a_file_is_reported_with_its_line(command: list[str], 
     assert f"65535 ({file}, line 3)" in " ".join(output.split())
 
 
-def test_the_former_name_of_the_http_port_is_taken_and_not_shown() -> None:
-    port = {"value": 9000, "from": "MAGNETAR_BROKER_ADMIN_PORT"}
-    assert _shown("broker", MAGNETAR_BROKER_ADMIN_PORT="9000")["http_port"] == port
-    output = CliRunner().invoke(app, ["broker", "--help"]).stdout
-    assert "--http-port" in output and "admin" not in output.lower().replace("administration", "")
+def test_the_former_variable_of_the_http_port_is_refused_with_the_current_one() -> None:
+    given = from_environment("broker", {"MAGNETAR_BROKER_ADMIN_PORT": "9000"}, ())
+
+    with pytest.raises(InvalidArgument, match="renamed; write MAGNETAR_BROKER_HTTP_PORT instead"):
+        configured("broker", given)

@@ -94,7 +94,7 @@ def test_who_changed_what_is_in_the_servers_log(
         str(tmp_path / "data"),
         "--port",
         str(port),
-        "--admin-port",
+        "--http-port",
         "0",
         *options,
     ]

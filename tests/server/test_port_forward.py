@@ -134,7 +134,7 @@ def test_one_forwarded_port_is_enough_for_all_brokers(
                     f"b{number}",
                     "--port",
                     str(6650 + number),
-                    "--admin-port",
+                    "--http-port",
                     "0",
                 )
             )

@@ -64,7 +64,7 @@ async def test_what_serves_is_left_in_order(caplog: pytest.LogCaptureFixture) ->
 def test_process_1_of_a_container_heeds_signals_before_it_serves(tmp_path: Path) -> None:
     if os.geteuid() != 0 or shutil.which("unshare") is None:
         pytest.skip("needs root and unshare, to be process 1 of a namespace")
-    command = magnetar("standalone", "--data", str(tmp_path), "--port", "0", "--admin-port", "0")
+    command = magnetar("standalone", "--data", str(tmp_path), "--port", "0", "--http-port", "0")
     with process("unshare", "--pid", "--fork", "--mount-proc", *command) as outer:
         first = _first_process(outer.pid)
         _wait_for_handler(first, signal.SIGTERM)
@@ -80,7 +80,7 @@ def test_a_server_whose_metadata_are_gone_stops_without_waiting_for_them(
     tmp_path: Path, kind: str
 ) -> None:
     """Requests wait for as long as the session lasts, which is longer than TIMEOUT_S."""
-    options = ("--port", "0", "--admin-port", "0", "--session-timeout-s", "120")
+    options = ("--port", "0", "--http-port", "0", "--session-timeout-s", "120")
     url = f"served://127.0.0.1:{free_port()}"
     data = ("--data", str(tmp_path / "bookie")) if kind == "bookie" else ()
     with process(

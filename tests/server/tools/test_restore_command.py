@@ -168,7 +168,7 @@ def test_a_folder_is_restored_after_a_kill_and_leaves_the_original_alone(origina
     shared = ("--object-store", original.store)
     arguments = (original.store, "--data", data, *shared)
     killed_restore(100, *arguments)
-    ports = ("--port", standalone.port, "--admin-port", standalone.admin_port)
+    ports = ("--port", standalone.port, "--http-port", standalone.admin_port)
     assert refuses_to_start("standalone", "--data", data, *ports)
     assert "give it again" in refuse("restore", original.store, "--data", data)
 
@@ -236,7 +236,7 @@ def test_a_folder_that_has_lost_its_metadata_is_refused_as_it_is(original, stand
     assert "it has bookie" in refuse(*arguments)
     assert files(data) == before
 
-    ports = ("--port", standalone.port, "--admin-port", standalone.admin_port)
+    ports = ("--port", standalone.port, "--http-port", standalone.admin_port)
     assert not refuses_to_start("standalone", "--data", data, *ports)  # creates another cluster
     assert "belongs to bookie" in refuse(*arguments)
     assert not refuses_to_start("standalone", "--data", data, *ports)
@@ -247,7 +247,7 @@ def test_a_folder_of_an_unused_standalone_can_be_restored_into(original, standal
     standalone.start()
     standalone.kill()
     killed_restore(100, original.store, backup, "--data", standalone.data)
-    ports = ("--port", standalone.port, "--admin-port", standalone.admin_port)
+    ports = ("--port", standalone.port, "--http-port", standalone.admin_port)
     assert refuses_to_start("standalone", "--data", standalone.data, *ports)
     succeed("restore", original.store, backup, "--data", standalone.data)
     standalone.start()

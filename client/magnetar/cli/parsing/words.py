@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import re
-from typing import Final
-
-_FORMER: Final = {"admin-port": "http-port"}
-"""Maps the former name of each renamed option to its current name."""
 
 _WORD_BOUNDARY = re.compile(r"(?<=[a-z0-9])(?=[A-Z])")
 
@@ -18,8 +14,7 @@ def canonical_spelling(word: str) -> str:
     """
     if len(word) == 1:
         return word
-    spelt = _WORD_BOUNDARY.sub("-", word).lower().replace("_", "-")
-    return _FORMER.get(spelt, spelt)
+    return _WORD_BOUNDARY.sub("-", word).lower().replace("_", "-")
 
 
 def noun_forms(word: str) -> tuple[str, ...]:

@@ -99,7 +99,7 @@ class LocalCluster:
             f"--host={node.host}",
             "--access-control=off",
             f"--port={node.port}",
-            f"--admin-port={node.http_port}",
+            f"--http-port={node.http_port}",
             f"--session-timeout-s={SESSION_TIMEOUT_S}",
         ]
         if role is Role.BOOKIE:
