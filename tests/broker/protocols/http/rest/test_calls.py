@@ -412,6 +412,6 @@ async def test_processes() -> None:
         async with call.http.get(f"{call.base}/metrics") as reply:
             assert "magnetar_broker_admin_failed_calls_total 1.0" in await reply.text()
         configuration = (await call("GET", "brokers/configuration/runtime"))[1]
-        assert configuration["producers_a_topic"] == configuration["producers_per_topic"] == "10000"
         assert configuration["producers_per_topic"] == "10000"
+        assert not {"producers_a_topic", "read_ahead_entries"} & configuration.keys()
         assert await call("GET", "bookies/all") == (200, {"bookies": [{"bookieId": "k1"}]})
