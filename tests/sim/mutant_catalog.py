@@ -2092,8 +2092,8 @@ CATALOG: tuple[Mutant, ...] = (
         "T9: an offline member keeps the messages of its shared subscription",
         (
             "broker/features/mqtt/dispatch/delivery.py",
-            "if ready and group.id in self._store.stranded and",
-            "if False and",
+            "if ready and group.id in self._store.stranded:",
+            "if False:",
         ),
         workload="mqtt",
     ),

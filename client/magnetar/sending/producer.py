@@ -372,30 +372,19 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """
         properties = with_clusters(properties, replication_clusters)
         self._connections.enter()
-        options = None
-        if (
-            properties
-            or tag is not None
-            or time_to_live is not None
-            or partition_key is not None
-            or ordering_key is not None
-            or event_timestamp is not None
-            or deliver_at is not None
-            or deliver_after is not None
-            or priority != 0
-        ):
-            options = options_of(
-                self._connections.clock,
-                properties,
-                partition_key,
-                ordering_key,
-                event_timestamp,
-                deliver_at,
-                deliver_after,
-                tag,
-                time_to_live,
-                priority,
-            )
+        given = options_of(
+            self._connections.clock,
+            properties,
+            partition_key,
+            ordering_key,
+            event_timestamp,
+            deliver_at,
+            deliver_after,
+            tag,
+            time_to_live,
+            priority,
+        )
+        options = None if given == Options() else given
         with working(transaction, self._connections):
             return await self._add_all(payloads_of(contents, self._schema), options, transaction)
 
