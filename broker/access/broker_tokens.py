@@ -94,7 +94,6 @@ class BrokerTokens:
 
 
 def _client(given: dict[str, str] | None) -> ClientInfo | None:
-    """A broker of release 0.3 sends no client."""
     return None if given is None else ClientInfo(*(given[name] for name in _CLIENT_FIELDS))
 
 

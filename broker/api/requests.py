@@ -819,16 +819,9 @@ class LookupResult:
     """True if the owner has begun to load the topic, and the lookup has not waited for that."""
 
 
-def found_here(address: Address, topic: str, unreachable_address: str) -> LookupResult:
-    """Return the lookup result for a topic that this broker owns.
-
-    The result tells the client to stay on its current connection. `unreachable_address` is an
-    address to which the client has failed to connect, if any.
-    """
-    own = str(address)
-    # Clients of release 0.1.0 ignore `here`. Without `relay`, they would switch to the advertised
-    # address even if they cannot reach it.
-    return LookupResult(own, topic, relay=own == unreachable_address, here=True)
+def found_here(address: Address, topic: str) -> LookupResult:
+    """Tell a client to stay on its connection, because this broker owns the topic."""
+    return LookupResult(str(address), topic, relay=False, here=True)
 
 
 OnReceipts = Callable[[list[Receipt]], None]

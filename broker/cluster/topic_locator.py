@@ -72,9 +72,9 @@ class TopicLocator:
             return await self.memory_topics.lookup(name, unreachable_address, create=create)
         address = self.membership.address
         if self.registry.get(name.full) is not None:
-            return found_here(address, name.full, unreachable_address)
+            return found_here(address, name.full)
         if load and self.registry.is_loading(name.full):
-            return await self._load_here(name, HERE, unreachable_address, wait=wait)
+            return await self._load_here(name, HERE, wait=wait)
         record = await self._record(name, create, must_exist)
         if isinstance(record, PartitionedTopicRecord):
             return LookupResult(
@@ -85,20 +85,16 @@ class TopicLocator:
         )
         if decision.verdict is Verdict.HERE:
             if load or decision.former is not None:
-                return await self._load_here(
-                    name, _for_load(decision, record), unreachable_address, wait=wait
-                )
-            return found_here(address, name.full, unreachable_address)
+                return await self._load_here(name, _for_load(decision, record), wait=wait)
+            return found_here(address, name.full)
         assert decision.broker is not None
         relay = decision.verdict is Verdict.RELAY
         return LookupResult(
             str(decision.broker.address), name.full, relay, loading=decision.loading
         )
 
-    async def _load_here(
-        self, name: TopicName, decision: Decision, unreachable_address: str, *, wait: bool
-    ) -> LookupResult:
-        found = found_here(self.membership.address, name.full, unreachable_address)
+    async def _load_here(self, name: TopicName, decision: Decision, *, wait: bool) -> LookupResult:
+        found = found_here(self.membership.address, name.full)
         if wait or self.registry.get(name.full) is not None:
             await self.registry.obtain(name.full, decision)
             return found

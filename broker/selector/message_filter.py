@@ -30,8 +30,6 @@ class MessageFilter:
     """The maximum number of evaluation steps per message, ignoring the length of its strings."""
     wildcards: int = field(compare=False)
     """The total length of the LIKE patterns that contain `_`."""
-    is_extended: bool = field(compare=False)
-    """Whether the expression uses syntax that release 0.3 cannot parse."""
 
     def __str__(self) -> str:
         parts = []
@@ -72,9 +70,9 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
     Return None if there is no tag restriction and no expression. Raises FilterSyntaxError.
     """
     wanted = parse_tags(tags)
-    parsed = basic = None
+    parsed = None
     if expression.strip():
-        parsed = (basic := parse_basic(expression)) or parse_expression(expression)
+        parsed = parse_basic(expression) or parse_expression(expression)
     if wanted is None and parsed is None:
         return None
     return MessageFilter(
@@ -85,7 +83,6 @@ def parse_filter(tags: str, expression: str) -> MessageFilter | None:
         condition=None if parsed is None else condition_of(parsed),
         steps=2 if parsed is None else 2 + size_of(parsed),
         wildcards=0 if parsed is None else wildcards_of(parsed),
-        is_extended=parsed is not basic,
     )
 
 

@@ -91,7 +91,7 @@ class MemoryTopics:
         if place.broker is not None:
             return LookupResult(str(place.broker.address), name.full, place.relay)
         await self._obtain(name, create)
-        return found_here(self._me().address, name.full, unreachable_address)
+        return found_here(self._me().address, name.full)
 
     async def owner(self, name: TopicName) -> BrokerRegistration | None:
         """Return the topic's owner, or None if this broker is the owner."""

@@ -28,7 +28,6 @@ class Acls:
         Raises:
             ResourceNotFound: The namespace does not exist.
             InvalidArgument: An ACL is invalid, or the namespace would have too many.
-            NotSupported: A broker runs an older release.
         """
         request = pb.CreateAclsRequest(namespace=namespace)
         for one in acls:

@@ -24,7 +24,7 @@ class SubscriptionBacklog:
         kind: `"subscription"`, which includes queues, or `"group"`. Empty from a broker of release
             0.5 or older.
         queue: The name of the queue that the subscription is, or "".
-        lag: The backlog's age and rates. None from a broker of release 0.5 or older.
+        lag: The backlog's age and rates.
     """
 
     topic: str

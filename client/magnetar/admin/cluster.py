@@ -123,7 +123,6 @@ class Events:
 
         Raises:
             Unauthorized: The caller is no superuser.
-            NotSupported: The cluster has no history yet, because it has brokers of release 0.4.
         """
         request = pb.ListEventsRequest(page=page_message(page or PageRequest()))
         return read(EventList, await invoke(self._transport, "ListEvents", request, pb.EventsReply))

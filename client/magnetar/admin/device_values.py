@@ -106,7 +106,7 @@ class DeviceSubscription:
 
 @dataclass(frozen=True, slots=True)
 class DeviceConnection:
-    """The connection of an MQTT session. A broker of release 0.3 leaves the first three empty.
+    """The connection of an MQTT session.
 
     Attributes:
         id: Its id in `client.admin.connections`.

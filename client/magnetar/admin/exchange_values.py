@@ -145,8 +145,7 @@ class QueueConsumer:
 
     Attributes:
         name: Its consumer tag.
-        connection: The id of its connection. It is empty if the caller may not list connections,
-            or the consumer's broker runs release 0.3.
+        connection: The id of its connection. It is empty if the caller may not list connections.
         channel: The number of its channel.
         prefetch: How many unacknowledged messages it may hold. 0 means no limit of its own.
         no_ack: Whether a message counts as acknowledged once it is sent.

@@ -264,7 +264,6 @@ class Exchanges:
         Raises:
             InvalidArgument: A value is invalid, or a limit is too low.
             ResourceExists: A queue or an exchange exists with other settings.
-            NotSupported: A broker runs an older release.
         """
         text = json.dumps(definitions, separators=(",", ":"))
         if len(text) > MAX_DEFINITIONS_BYTES:

@@ -123,7 +123,6 @@ class Permissions:
         Raises:
             ResourceNotFound: The namespace does not exist.
             InvalidArgument: A pattern is invalid, or the namespace would have too many.
-            NotSupported: A broker runs an older release.
         """
         request = pb.PatternPermissionRequest(namespace=namespace)
         fill(request.permission, permission)

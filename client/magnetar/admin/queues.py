@@ -57,7 +57,6 @@ class Queues:
 
         Raises:
             ResourceNotFound: The namespace does not exist.
-            NotSupported: The broker runs release 0.3 or older.
         """
         request = pb.ListQueueSummariesRequest(
             tenant=tenant, namespace=namespace, page=page_message(page or PageRequest())

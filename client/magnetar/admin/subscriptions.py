@@ -357,7 +357,6 @@ class Subscriptions:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription or member does not exist.
             InvalidArgument: Several changes are given, or the change itself would be refused.
-            NotSupported: A broker runs an older release.
         """
         request = pb.PreviewDiscardRequest(
             topic=full(topic),
@@ -397,7 +396,7 @@ class Subscriptions:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription or member does not exist.
             InvalidArgument: `start` belongs to another topic.
-            NotSupported: The topic has several partitions, or the broker runs an older release.
+            NotSupported: The topic has several partitions.
         """
         request = pb.AnalyzeBacklogRequest(
             topic=full(topic),

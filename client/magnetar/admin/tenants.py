@@ -148,7 +148,6 @@ class Tenants:
         Raises:
             ResourceNotFound: The tenant does not exist.
             InvalidArgument: A limit is unknown or its value is invalid.
-            NotSupported: A broker runs an older release.
         """
         request = pb.SetTenantLimitsRequest(tenant=tenant)
         for name, value in changes.items():

@@ -322,7 +322,7 @@ class SubscriptionStats:
             the epoch. 0 if there was none since the broker loaded the topic.
         last_delivered_ms: The same for the last delivery to a consumer.
         lag: The rates at which the backlog grows and shrinks. In a broadcast subscription, they
-            are those of the slowest member. None from a broker of release 0.5 or older.
+            are those of the slowest member.
     """
 
     name: str
@@ -559,8 +559,7 @@ class GroupStats:
         members: Its members that subscribe to the topic.
         committed_ms: When it last committed in the topic, or 0 if that is unknown.
         rebalances: If it keeps rebalancing, the departures of members that show it, newest first.
-        lag: The rates at which the backlog grows and shrinks. None if it has no offsets, and from
-            a broker of release 0.5 or older.
+        lag: The rates at which the backlog grows and shrinks. None if it has no offsets.
     """
 
     name: str

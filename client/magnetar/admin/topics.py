@@ -127,7 +127,6 @@ class Topics:
                 global order.
             TopicTerminated: The topic is terminated.
             ResourceInUse: A client that chooses partitions itself uses one that would be removed.
-            NotSupported: A broker runs an older release.
         """
         request = pb.ResizeTopicRequest(
             topic=full(topic), partitions=count(partitions, "partitions")
@@ -156,7 +155,7 @@ class Topics:
                 1,000.
             page: The `next_page` of the previous result. Empty means the first page.
             include_internal: Whether to list the topics that brokers keep for themselves, such as
-                `__exchanges`. Brokers before release 0.4 always list them.
+                `__exchanges`.
 
         Returns:
             The topics, sorted by full name.

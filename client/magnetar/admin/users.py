@@ -41,7 +41,6 @@ class Users:
             InvalidArgument: A value is invalid.
             ResourceExists: The user already exists.
             ResourceNotFound: The tenant does not exist.
-            NotSupported: A broker of an older release is still in the cluster.
         """
         request = pb.CreateUserRequest(
             tenant=tenant, name=name, password=password, groups=_checked(groups)
@@ -77,7 +76,6 @@ class Users:
             InvalidArgument: A value is invalid.
             ResourceExists: The user already exists.
             ResourceNotFound: The tenant does not exist.
-            NotSupported: A broker of an older release is still in the cluster.
         """
         request = pb.CreateUserRequest(
             tenant=tenant,

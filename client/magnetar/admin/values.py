@@ -339,7 +339,7 @@ class Refusal:
         tenant: The tenant of the user, or else the one that the request named, if any.
         user: The role, or else the unverified name that the client gave, if any.
         cause: `credentials`, `unknown_user`, `permission`, `namespace` (it does not exist) or
-            `limit` (of connections). Like the later fields, empty from a broker of release 0.3.
+            `limit` (of connections).
         command: A command that leads to the missing permission, if there is one.
         question: The request in the form that `Access.explain` takes, if it has one.
         enforced: False if access control only logs, so that the request went ahead.

@@ -220,7 +220,6 @@ def test_properties_called_as_rocketmq_calls_tags_and_keys_go_first() -> None:
 def test_the_rest_of_rocketmqs_grammar(text: str, expected: bool) -> None:
     wanted = parse_filter("", text)
 
-    assert wanted.is_extended
     assert wanted.condition(FIELDS) is expected
 
 
@@ -237,7 +236,6 @@ def test_a_filter_of_release_0_3_keeps_its_meaning(text: str) -> None:
     fields = GivenFields({"contains": "x", "startswith": "false", "n": "2", "one": "1"})
     wanted = parse_filter("", text)
 
-    assert not wanted.is_extended
     assert wanted.condition(fields) is True
 
 
