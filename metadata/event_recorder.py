@@ -10,6 +10,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from cachetools import FIFOCache
+
 from magnetar.admin.event_values import ClusterEvent
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import AlreadyExists, BadVersion, InvalidFrame, MagnetarError, NotFound
@@ -56,9 +58,9 @@ class EventRecorder:
         self._may_create = may_create
         self.amend: Callable[[History], Awaitable[None]] | None = None
         """Adds events that depend on the stored history, in the same compare-and-set."""
-        self._unwritten: dict[Hashable, ClusterEvent] = {}
-        self._unlogged: dict[Hashable, ClusterEvent] = {}
-        self._series: dict[Hashable, ClusterEvent] = {}
+        self._unwritten = FIFOCache[Hashable, ClusterEvent](MAX_EVENTS)
+        self._unlogged = FIFOCache[Hashable, ClusterEvent](MAX_EVENTS)
+        self._series = FIFOCache[Hashable, ClusterEvent](MAX_EVENTS)
         self._due_s = math.inf
         self._has_work = asyncio.Event()
 
@@ -98,12 +100,12 @@ class EventRecorder:
                 duration_ms=max(earlier.duration_ms, event.duration_ms),
                 last_ms=now_ms,
             )
-            _keep(self._unlogged, key, event)
+            self._unlogged[key] = event
         else:
             log_event(event)
         if series is not None:
-            _keep(self._series, key, event)
-        _keep(self._unwritten, identity_of(event), event)
+            self._series[key] = event
+        self._unwritten[identity_of(event)] = event
         self.write_within((now_ms - event.time_ms) / 1000)
 
     def write_within(self, delay_s: float) -> None:
@@ -166,13 +168,7 @@ class EventRecorder:
             await self._store.create(paths.EVENTS, value)
         elif value != stored.value:
             await self._store.put(paths.EVENTS, value, stored.version)
-        self._unwritten = {
-            key: event for key, event in self._unwritten.items() if written.get(key) is not event
-        }
+        for key, event in written.items():
+            if self._unwritten.get(key) is event:
+                del self._unwritten[key]
         return True
-
-
-def _keep(events: dict[Hashable, ClusterEvent], key: Hashable, event: ClusterEvent) -> None:
-    events[key] = event
-    if len(events) > MAX_EVENTS:
-        del events[next(iter(events))]

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import logging
 from base64 import b64decode
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
+
+from cachetools import TTLCache
 
 from broker.access.providers import WRONG_PASSWORD, PasswordProvider
 from broker.access.providers.stored_users import StoredUsersProvider
@@ -19,7 +21,6 @@ from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import Credentials, Identity, Provider, check_token_size
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 
 LOG_INTERVAL_S: Final = 10.0
 """Each provider's failures are logged at most once in this many seconds."""
@@ -73,12 +74,13 @@ class Authenticator:
             (one for one in providers.values() if isinstance(one, StoredUsersProvider)), None
         )
         self._limits = limits
-        self._clock = clock
-        self._cache: OrderedDict[Credentials, tuple[float, Identity]] = OrderedDict()
+        self._cache = TTLCache[Credentials, Identity](
+            limits.cached, limits.cache_s, clock.monotonic_s
+        )
         self._checks: dict[Credentials, asyncio.Task[Identity]] = {}
         self._wrong = WrongPasswords(providers.values(), limits, clock)
         self._pending: Counter[str] = Counter()
-        self._logged = Recent(clock, LOG_INTERVAL_S, len(providers))
+        self._logged = TTLCache[str, None](len(providers), LOG_INTERVAL_S, clock.monotonic_s)
 
     async def identify(self, credentials: Credentials, peer: str = "") -> Identity:
         """Return the identity that the credentials belong to.
@@ -88,10 +90,9 @@ class Authenticator:
         """
         if credentials == Credentials():
             raise self._unknown(credentials)
-        self._evict()
         if cached := self._cache.get(credentials):
-            if await self._is_current(cached[1]):
-                return cached[1]
+            if await self._is_current(cached):
+                return cached
             self._cache.pop(credentials, None)
         check = self._checks.get(credentials)
         if check is None:
@@ -116,19 +117,11 @@ class Authenticator:
         except MagnetarError:  # the provider will report it
             return False
 
-    def _evict(self) -> None:
-        cache, now_s = self._cache, self._clock.monotonic_s()
-        while cache and (
-            len(cache) > self._limits.cached or next(iter(cache.values()))[0] <= now_s
-        ):
-            cache.popitem(last=False)
-
     async def _check(self, credentials: Credentials, peer: str, password_key: str) -> Identity:
         try:
             for name in self._providers:
                 if identity := await self._identify_with(name, credentials, peer):
-                    until_s = self._clock.monotonic_s() + self._limits.cache_s
-                    self._cache[credentials] = until_s, identity
+                    self._cache[credentials] = identity
                     self._wrong.forget(password_key)
                     return identity
             raise self._unknown(credentials)
@@ -177,7 +170,7 @@ class Authenticator:
         The error omits `cause`, so that an unauthenticated client learns no internal details.
         """
         if name not in self._logged:
-            self._logged.add(name)
+            self._logged[name] = None
             _log.error(
                 "cannot check %s: %s",
                 name,

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections import OrderedDict
+from contextlib import suppress
 from functools import partial
 from typing import Final
+
+from cachetools import TTLCache
 
 from broker.access.authenticator import LOG_INTERVAL_S
 from broker.access.rules import Need, Resource
@@ -16,7 +18,6 @@ from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 
 _ACTIONS: Final[dict[Need, Action]] = {
     Need.USE: "use",
@@ -34,11 +35,12 @@ class Authorizer:
         self.name = name
         self._provider = provider
         self._limits = limits
-        self._clock = clock
-        self._cache: OrderedDict[AccessRequest, tuple[float, bool | None]] = OrderedDict()
+        self._cache = TTLCache[AccessRequest, bool | None](
+            limits.cached, limits.cache_s, clock.monotonic_s
+        )
         self._calls: SharedCalls[AccessRequest, bool | None] = SharedCalls()
         self._pending = 0
-        self._logged = Recent(clock, LOG_INTERVAL_S, 1)
+        self._logged = TTLCache[str, None](1, LOG_INTERVAL_S, clock.monotonic_s)
 
     async def decide(
         self, principal: Principal, need: Need, operation: str, resource: Resource
@@ -54,13 +56,8 @@ class Authorizer:
             topic=resource.topic,
             subscription=resource.subscription,
         )
-        cache, now_s = self._cache, self._clock.monotonic_s()
-        while cache and (
-            len(cache) > self._limits.cached or next(iter(cache.values()))[0] <= now_s
-        ):
-            cache.popitem(last=False)
-        if (cached := cache.get(request)) is not None:
-            return cached[1]
+        with suppress(KeyError):
+            return self._cache[request]
         return await self._calls.join(request, partial(self._ask, request))
 
     async def _ask(self, request: AccessRequest) -> bool | None:
@@ -83,12 +80,12 @@ class Authorizer:
             raise self._failed("see the broker's log", error) from error
         finally:
             self._pending -= 1
-        self._cache[request] = self._clock.monotonic_s() + limits.cache_s, decision
+        self._cache[request] = decision
         return decision
 
     def _failed(self, reason: str, cause: Exception | None = None) -> ConnectionFailed:
         if self.name not in self._logged:
-            self._logged.add(self.name)
+            self._logged[self.name] = None
             _log.error(
                 "cannot ask %s for a permission: %s", self.name, cause or reason, exc_info=cause
             )

@@ -8,6 +8,8 @@ from base64 import urlsafe_b64decode
 from dataclasses import dataclass, replace
 from typing import Final
 
+from cachetools import FIFOCache, TTLCache
+
 from broker.access.audit import printable
 from broker.access.rules import Resource
 from broker.api.requests import NotPermitted, Principal, TooManyConnections
@@ -16,7 +18,6 @@ from magnetar.admin.values import Refusal
 from magnetar.errors import MagnetarError, Unauthorized
 from magnetar.identity import Credentials
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 from tenants.roles import split_role
 
 LOG_INTERVAL_S: Final = 60.0
@@ -57,8 +58,8 @@ class Refusals:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._latest: dict[str, RefusedRequest] = {}
-        self._logged = Recent(clock, LOG_INTERVAL_S, MAX_KEPT)
+        self._latest = FIFOCache[str, RefusedRequest](MAX_KEPT)
+        self._logged = TTLCache[str, None](MAX_KEPT, LOG_INTERVAL_S, clock.monotonic_s)
 
     def add(
         self,
@@ -107,10 +108,8 @@ class Refusals:
                 in_series, pause_ms = earlier.in_series + 1, since_ms
         caller = Principal(principal.peer, principal.role, groups=principal.groups)
         self._latest[case] = RefusedRequest(new, caller, _bounded(resource), in_series, pause_ms)
-        if len(self._latest) > MAX_KEPT:
-            del self._latest[next(iter(self._latest))]
         if (enforced and new.cause != LIMIT) or case not in self._logged:
-            self._logged.add(case)
+            self._logged[case] = None
             _log.warning(
                 "%s on %s by %s: %s: %s",
                 operation,

@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
+from cachetools import TTLCache
+
 from broker.access.authenticator import LOG_INTERVAL_S
 from broker.access.fair_checks import FairChecks, tenant_of
 from broker.access.stored_identity import StoredIdentity
@@ -20,7 +22,6 @@ from broker.settings import AuthenticationLimits
 from magnetar.abridge import quoted
 from magnetar.errors import ConnectionFailed, MagnetarError, NotSupported, Unauthorized
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 from tenants.secret_cipher import SecretCipher
 from tenants.users import UserCache
 
@@ -53,8 +54,8 @@ class Signatures:
         self._max_skew_s = limits.max_signature_skew_s
         self._checks = FairChecks(limits.pending, limits.hashing_threads)
         self._wrong = WrongPasswords((), limits, clock)
-        self._accepted = Recent(clock, limits.cache_s, limits.cached)
-        self._logged = Recent(clock, LOG_INTERVAL_S, 1)
+        self._accepted = TTLCache[str, None](limits.cached, limits.cache_s, clock.monotonic_s)
+        self._logged = TTLCache[str, None](1, LOG_INTERVAL_S, clock.monotonic_s)
 
     async def principal(
         self, peer: str, signed: Signed, as_token: Callable[[], Awaitable[Principal]]
@@ -74,7 +75,7 @@ class Signatures:
         with nullcontext() if is_known else self._checks.admitted(tenant, peer, signed.access_key):
             if found := await self._identify(signed):
                 self._check_time(signed.date_time)
-                self._accepted.add(connection)
+                self._accepted[connection] = None
                 return Principal(peer, found.role, groups=found.groups, identity=found)
             if not (principal := await as_token()).problem:
                 return principal
@@ -114,7 +115,7 @@ class Signatures:
 
     def _failed(self, error: MagnetarError) -> ConnectionFailed:
         if "" not in self._logged:
-            self._logged.add("")
+            self._logged[""] = None
             _log.error("cannot check access keys: %s", error)
         hint = "check the broker's --secrets-key, and " if isinstance(error, NotSupported) else ""
         return ConnectionFailed(f"cannot check the access key now; {hint}see the broker's log")

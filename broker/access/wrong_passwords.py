@@ -7,15 +7,15 @@ never block the user's correct password.
 from __future__ import annotations
 
 import hashlib
-from collections import OrderedDict
 from collections.abc import Iterable
 from typing import Final, NamedTuple
+
+from cachetools import TTLCache
 
 from broker.access.providers import Versioned
 from broker.settings import AuthenticationLimits
 from magnetar.identity import Credentials, Provider
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 
 MAX_CHECKS: Final = 2
 """The number of client connections that may try a password before the cache rejects it for all.
@@ -34,7 +34,6 @@ MAX_REASON_CHARACTERS: Final = 1_000
 
 
 class _WrongPassword(NamedTuple):
-    until_s: float
     reason: str
     peers: tuple[str, ...]
     """The client connections on which a provider has rejected this password."""
@@ -50,10 +49,11 @@ class WrongPasswords:
         self, providers: Iterable[Provider], limits: AuthenticationLimits, clock: Clock
     ) -> None:
         self._versioned = [one for one in providers if isinstance(one, Versioned)]
-        self._limits = limits
         self._clock = clock
-        self._refusals: OrderedDict[str, _WrongPassword] = OrderedDict()
-        self._failures = Recent(clock, limits.refused_s, limits.cached)
+        self._refusals = TTLCache[str, _WrongPassword](
+            limits.cached, limits.refused_s, clock.monotonic_s
+        )
+        self._failures = TTLCache[str, None](limits.cached, limits.refused_s, clock.monotonic_s)
 
     def key(self, credentials: Credentials) -> str:
         """Return the cache key for a user name and password, or "" for other kinds of credentials.
@@ -72,7 +72,7 @@ class WrongPasswords:
         password.
         """
         last = self._refusals.get(key)
-        if last is None or last.until_s <= self._clock.monotonic_s():
+        if last is None:
             return None
         return last.reason if peer in last.peers or len(last.peers) >= MAX_CHECKS else None
 
@@ -81,23 +81,15 @@ class WrongPasswords:
 
     async def add(self, key: str, peer: str, username: str, reason: str) -> None:
         """Cache a rejected password. Then sleep if the user has had too many recent failures."""
-        refusals, now_s = self._refusals, self._clock.monotonic_s()
-        last = refusals.pop(key, None)
-        while refusals and (
-            len(refusals) >= self._limits.cached or next(iter(refusals.values())).until_s <= now_s
-        ):
-            refusals.popitem(last=False)
-        peers = last.peers if last and last.until_s > now_s else ()
-        refusals[key] = _WrongPassword(
-            now_s + self._limits.refused_s, reason[:MAX_REASON_CHARACTERS], (*peers, peer)
-        )
+        peers = last.peers if (last := self._refusals.get(key)) else ()
+        self._refusals[key] = _WrongPassword(reason[:MAX_REASON_CHARACTERS], (*peers, peer))
         await self.count_failure(username)
 
     async def count_failure(self, username: str) -> None:
         """Count a failed login. Then sleep if the user has had too many recent failures."""
         for number in range(PROMPT_REFUSALS):
             if (failure := _digest(username, number)) not in self._failures:
-                self._failures.add(failure)
+                self._failures[failure] = None
                 return
         await self._clock.sleep(DELAY_S)
 

@@ -14,6 +14,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
+from cachetools import TTLCache
+
 from broker.peers import rounds
 from broker.peers.directory import PeerDirectory
 from broker.peers.offers import (
@@ -36,7 +38,6 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.runtime.clock import Clock, yield_to_loop
-from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_error
@@ -90,7 +91,7 @@ class Sharing:
         self._reader = OfferReader(cache, directory, self._cached_settings, self.settings)
         self._calls: dict[str, SettingsCalls] = {}
         self._joining = SharedCalls[str, None]()
-        self._joined = Recent(clock, JOINED_S, MAX_JOINED)
+        self._joined = TTLCache[str, None](MAX_JOINED, JOINED_S, clock.monotonic_s)
 
     async def run(self, is_responsible: Callable[[], bool]) -> None:
         """Exchange settings while `is_responsible` returns True, until cancelled.
@@ -143,7 +144,7 @@ class Sharing:
         async def share() -> None:
             with suppress(InvalidArgument, NotFound, Unauthorized):  # the rounds report these
                 await self.share(peer, topic.tenant, topic.namespace, topics=False)
-            self._joined.add(key)
+            self._joined[key] = None
 
         key = f"{peer} {topic.tenant}/{topic.namespace}"
         if not peer_has_it or key not in self._joined:  # it may have been rebuilt since it joined

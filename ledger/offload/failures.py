@@ -8,6 +8,8 @@ from __future__ import annotations
 import logging
 from typing import Final, NamedTuple
 
+from cachetools import TTLCache
+
 from ledger.offload.layout import ObjectDamaged
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
@@ -53,22 +55,18 @@ class FailedReads:
     """The offloaded ledgers whose last read has failed recently."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self._failed: dict[LedgerId, tuple[Failure, float]] = {}
+        self._failed = TTLCache[LedgerId, Failure](MAX_FAILED_LEDGERS, RECENT_S, clock.monotonic_s)
 
     def note(self, ledger_id: LedgerId, failure: Failure) -> None:
         """Remember a failure, and log its details unless they repeat."""
         before = self._failed.pop(ledger_id, None)
-        if before is None or before[0].summary != failure.summary:
+        if before is None or before.summary != failure.summary:
             _log.warning("cannot read the offloaded ledger %d: %s", ledger_id, failure.details)
-        self._failed[ledger_id] = failure, self._clock.monotonic_s()
-        if len(self._failed) > MAX_FAILED_LEDGERS:
-            del self._failed[next(iter(self._failed))]
+        self._failed[ledger_id] = failure
 
     def forget(self, ledger_id: LedgerId) -> None:
         self._failed.pop(ledger_id, None)
 
     def recent(self) -> dict[LedgerId, Failure]:
-        since_s = self._clock.monotonic_s() - RECENT_S
-        self._failed = {key: one for key, one in self._failed.items() if one[1] >= since_s}
-        return {ledger_id: one[0] for ledger_id, one in self._failed.items()}
+        with self._failed.timer:  # no failure expires meanwhile
+            return dict(self._failed)

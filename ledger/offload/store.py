@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections import OrderedDict
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from random import Random
 from typing import Final, NamedTuple
+
+from cachetools import FIFOCache
 
 from ledger.offload.cache import ReadCache
 from ledger.offload.failures import FailedReads, WrongStore
@@ -104,7 +105,7 @@ class OffloadStore:
         self._random = random
         self._repository = ObjectStoreRepository(metadata)
         self._folder = ""
-        self._missing_since_s: OrderedDict[str, float] = OrderedDict()
+        self._missing_since_s = FIFOCache[str, float](MAX_MISSING)
 
     async def object(self, ledger_id: LedgerId, name: str) -> LedgerObject:
         """Return the object that a topic's record names."""
@@ -190,8 +191,6 @@ class OffloadStore:
             return False
         now_s = self._clock.monotonic_s()
         since_s = self._missing_since_s.setdefault(key, now_s)
-        if len(self._missing_since_s) > MAX_MISSING:
-            self._missing_since_s.popitem(last=False)
         return now_s - since_s >= self.limits.missing_object_s
 
     def found(self, key: str) -> None:

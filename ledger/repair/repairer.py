@@ -7,6 +7,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from cachetools import FIFOCache
+
 from ledger.driver import LedgerStore
 from ledger.repair import plan
 from ledger.repair.copying import Copier, RepairIncomplete
@@ -36,7 +38,7 @@ class Repairer:
         self._copier = copier
         self._roster = roster
         self._close_timeout_s = close_timeout_s
-        self._waiting_since_s: dict[tuple[LedgerId, LedgerState], float] = {}
+        self._waiting_since_s = FIFOCache[tuple[LedgerId, LedgerState], float](_CLOSINGS_REMEMBERED)
         self.on_repaired: Callable[[LedgerId, frozenset[BookieId], float], None] = lambda *_: None
         """Called with a ledger, the bookies that it no longer uses, and the duration in seconds."""
 
@@ -115,8 +117,6 @@ class Repairer:
         ledger_id, waiting = metadata.ledger_id, self._waiting_since_s
         if metadata.state is LedgerState.OPEN and not metadata.close_requested:
             await self._records.update(replace(metadata, close_requested=True), version)
-        if len(waiting) >= _CLOSINGS_REMEMBERED:
-            waiting.clear()  # most are long closed, and the others only wait once more
         now_s = self._ledgers.clock.monotonic_s()
         if now_s - waiting.setdefault((ledger_id, metadata.state), now_s) < self._close_timeout_s:
             raise RepairIncomplete(

@@ -10,6 +10,8 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Final
 
+from cachetools import TTLCache
+
 from broker.peers.directory import CALL_S
 from broker.topic.replication.link import Dialer, TopicShape
 from magnetar.concurrency.timeouts import timeout_after
@@ -21,7 +23,6 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 from tenants.policies import TopicPolicies
 
@@ -50,7 +51,7 @@ class PeerTopics:
     def __init__(self, links: PeerLinks, dialer: Dialer, clock: Clock) -> None:
         self._links = links
         self._dialer = dialer
-        self._unreachable = Recent(clock, UNREACHABLE_S, MAX_PEERS)
+        self._unreachable = TTLCache[str, None](MAX_PEERS, UNREACHABLE_S, clock.monotonic_s)
 
     async def partitions_for(self, name: TopicName, policies: TopicPolicies) -> int:
         """Return the partitions of a topic that is created on first use."""
@@ -128,7 +129,7 @@ class PeerTopics:
             return peer, None
         except MagnetarError as error:
             if isinstance(error, ConnectionFailed | OperationTimeout):
-                self._unreachable.add(peer)
+                self._unreachable[peer] = None
             return peer, error
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from cachetools import FIFOCache
+
 from broker.cluster.ownership.claims import ABANDONED, RELEASED
 from broker.cluster.ownership.ownership import Decision
 from magnetar.runtime.clock import Clock
@@ -29,7 +31,7 @@ class TakeoverEvents:
     def __init__(self, recorder: EventRecorder, clock: Clock) -> None:
         self._recorder = recorder
         self._clock = clock
-        self._unfinished: dict[str, _Takeover] = {}
+        self._unfinished = FIFOCache[str, _Takeover](MAX_UNFINISHED)
 
     def claiming(
         self, topic: str, me: BrokerRegistration, owner: Owner | None, decision: Decision
@@ -47,8 +49,6 @@ class TakeoverEvents:
             )
         elif earlier is not None:
             self._unfinished[topic] = earlier._replace(claimed_from_epoch=owner.epoch)
-        if len(self._unfinished) > MAX_UNFINISHED:
-            del self._unfinished[next(iter(self._unfinished))]
 
     def loaded(self, topic: str, mine: Owner) -> None:
         takeover = self._unfinished.pop(topic, None)

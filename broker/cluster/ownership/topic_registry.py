@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from cachetools import FIFOCache
+
 from broker.cluster.ownership.ownership import HERE, Decision
 from broker.settings import BrokerLimits
 from broker.topic.topic import Topic
@@ -51,7 +53,7 @@ class TopicRegistry:
         self.mass_loads = 0
         """Grows with each load that begins or ends while `MANY_LOADS` are running."""
         self._closing: dict[str, asyncio.Task[None]] = {}
-        self._failures: dict[str, LoadFailure] = {}
+        self._failures = FIFOCache[str, LoadFailure](MAX_FAILURES)
         self._ending: set[asyncio.Task[None]] = set()
 
     def __len__(self) -> int:
@@ -155,8 +157,6 @@ class TopicRegistry:
             free_when_unused(task)
         if isinstance(error, LedgerError | InvalidFrame | NotSupported | OperationTimeout):
             self._failures[name] = LoadFailure(name, str(error), task.get_loop().time())
-            if len(self._failures) > MAX_FAILURES:
-                del self._failures[next(iter(self._failures))]
 
     def recent_failures(self) -> list[LoadFailure]:
         """Return the topics whose last load, within `FAILURE_KEPT_S`, failed on their data."""

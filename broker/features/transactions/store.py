@@ -7,6 +7,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from cachetools import FIFOCache
+
 from broker.api.transactions import NO_PRODUCER, Status, TransactionInfo
 from broker.features.transactions.api import Use
 from broker.features.transactions.records import (
@@ -45,7 +47,7 @@ class TransactionStore:
         self.by_transactional_id: dict[str, Unfinished] = {}
         self.outcomes: OrderedDict[int, Status] = OrderedDict()
         """The finished transactions without a transactional id, oldest first."""
-        self._recent: OrderedDict[int, tuple[Status, set[str]]] = OrderedDict()
+        self._recent = FIFOCache[int, tuple[Status, set[str]]](RECENT_OUTCOMES)
         """The last finished ones and their tenants, for operators. A snapshot omits them."""
         self.producers: dict[str, ProducerStored] = {}
         self.time_ms = 0
@@ -76,8 +78,6 @@ class TransactionStore:
                 used = finished.participants if finished else ()
                 tenants = {one.partition("://")[2].partition("/")[0] for one in used}
                 self._recent[transaction_id] = status, tenants
-                if len(self._recent) > RECENT_OUTCOMES:
-                    self._recent.popitem(last=False)
             case OutcomesStored(transaction_ids, statuses):
                 self.outcomes.update(zip(transaction_ids, statuses, strict=True))
             case ProducerStored():

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, cast
 
+from cachetools import FIFOCache
+
 from broker.access.rules import Resource
 from broker.api.connection import TenantUse
 from broker.api.hash_ranges import HashRanges
@@ -83,7 +85,7 @@ TYPES: Final = {
 }
 """Pulsar's subscription types have the same numbers."""
 
-Seeks = dict[tuple[str, str, str], int]
+Seeks = FIFOCache[tuple[str, str, str], int]
 """The ordinal that a reader has sought, by role, topic and subscription, until it reconnects."""
 
 _log = logging.getLogger(__name__)
@@ -505,11 +507,8 @@ class Consumer:
             self._finish(close_soon=True)
 
     def _remember_position(self, session: ConsumerSession) -> None:
-        seeks = self._consumers.seeks
         if self._skips_by_index or not self._request.durable:
-            seeks[self._seek_key] = session.first_unacknowledged
-            if len(seeks) > MAX_SEEKS:
-                del seeks[next(iter(seeks))]
+            self._consumers.seeks[self._seek_key] = session.first_unacknowledged
 
     # --- the client's requests
 

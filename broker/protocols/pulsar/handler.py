@@ -8,8 +8,8 @@ from functools import partial
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar.connection import PulsarConnection
-from broker.protocols.pulsar.consumers import Seeks
-from broker.protocols.pulsar.index_support import Guesses
+from broker.protocols.pulsar.consumers import MAX_SEEKS, Seeks
+from broker.protocols.pulsar.index_support import MAX_GUESSES, Guesses
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import PULSAR
 
@@ -20,4 +20,5 @@ class PulsarHandler(TcpHandler):
     protocol = PULSAR
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(PulsarConnection, context, Seeks(), Guesses(), self.connections)
+        seeks, guesses = Seeks(MAX_SEEKS), Guesses(MAX_GUESSES)
+        return partial(PulsarConnection, context, seeks, guesses, self.connections)

@@ -11,12 +11,14 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from cachetools import FIFOCache
+
 from magnetar.runtime.clock import Clock
 
 CONFIRM_S: Final = 60.0
 MAX_GUESSES: Final = 100_000
 
-Guesses = dict[tuple[str, str, str], float]
+Guesses = FIFOCache[tuple[str, str, str], float]
 """Until when new consumers are expected to acknowledge by index.
 
 The key has the topic, the subscription and the client's version. The time is shared so that a wrong
@@ -51,7 +53,7 @@ class IndexSupport:
         until_s = self._guesses.get(self._key, inf if default else -inf)
         if self._has_timed_out or until_s <= now_s:
             return False
-        self._remember(min(until_s, now_s + CONFIRM_S))
+        self._guesses[self._key] = min(until_s, now_s + CONFIRM_S)
         self._timer = asyncio.get_running_loop().call_later(CONFIRM_S, self._time_out)
         return True
 
@@ -62,18 +64,13 @@ class IndexSupport:
 
     def stop_waiting(self) -> None:
         """Note that the guess has left nothing unacknowledged."""
-        self._remember(inf)
+        self._guesses[self._key] = inf
         self.cancel_timer()
 
     def cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-
-    def _remember(self, until_s: float) -> None:
-        self._guesses[self._key] = until_s
-        if len(self._guesses) > MAX_GUESSES:
-            del self._guesses[next(iter(self._guesses))]
 
     def _time_out(self) -> None:
         self._timer = None

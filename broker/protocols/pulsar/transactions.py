@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from cachetools import FIFOCache
+
 from broker.api.requests import NotServing
 from broker.api.transactions import Status, shown
 from broker.features.transactions.api import (
@@ -60,7 +62,7 @@ class Transactions:
         self._client = client
         self._login = login
         self._requests = client.broker.transactions
-        self._confirmed: dict[int, None] = {}
+        self._confirmed = FIFOCache[int, None](MAX_CONFIRMED)
         """The latest transactions whose end this connection has confirmed.
 
         Clients expect that a second end fails. On a new connection it gets the outcome instead,
@@ -117,8 +119,6 @@ class Transactions:
             except InvalidArgument as error:
                 raise WrongTransactionStatus(str(error)) from None
             self._confirmed[number] = None
-            if len(self._confirmed) > MAX_CONFIRMED:
-                del self._confirmed[next(iter(self._confirmed))]
             return number
 
         self._run("transaction_ended", request.request_id, request.transaction_high, work)

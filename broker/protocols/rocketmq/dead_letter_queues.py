@@ -5,10 +5,11 @@ They are the namespace's topics `TOPIC-GROUP-dead`, and a topic that has the nam
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Container
 from dataclasses import dataclass
 from typing import Final
+
+from cachetools import FIFOCache
 
 from broker.access.rules import Resource
 from broker.api.requests import SYSTEM
@@ -39,7 +40,7 @@ class DeadLetterQueues:
     def __init__(self, context: HandlerContext) -> None:
         self._context = context
         self._broker = context.broker
-        self._listed: OrderedDict[TopicName, _Listed] = OrderedDict()
+        self._listed = FIFOCache[TopicName, _Listed](MAX_CACHED)
 
     async def topics_of(self, queue: TopicName) -> list[str]:
         """Return the full names. Each call begins with another one, so that they take turns."""
@@ -49,9 +50,6 @@ class DeadLetterQueues:
             turns = {name: at for at, name in enumerate(listed.topics if listed else ())}
             found.sort(key=lambda name: turns.get(name, -1))
             listed = self._listed[queue] = _Listed(now_s, found)
-            self._listed.move_to_end(queue)
-            if len(self._listed) > MAX_CACHED:
-                self._listed.popitem(last=False)
         topics = listed.topics
         listed.topics = topics[1:] + topics[:1]
         return topics

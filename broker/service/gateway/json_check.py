@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
+from cachetools import TTLCache
+
 from broker.schemas.registry import SchemaRegistry
 from broker.service.gateway.values import PublishRequest
 from magnetar.concurrency.timeouts import timeout_after
@@ -22,13 +24,12 @@ READ_TIMEOUT_S: Final = 1.0
 class JsonCheck:
     def __init__(self, registry: SchemaRegistry, clock: Clock) -> None:
         self._registry = registry
-        self._clock = clock
-        self._accepts_until_s: dict[str, float] = {}
+        self._accepting = TTLCache[str, None](MAX_TOPICS, REMEMBERED_S, clock.monotonic_s)
 
     async def check(self, topic: TopicName, request: PublishRequest) -> None:
         """Raise InvalidArgument. Publishing continues unchecked while the metadata is down."""
         payloads = [one.content for one in request.messages if one.content.startswith(b"{")]
-        if not payloads or self._clock.monotonic_s() < self._accepts_until_s.get(topic.full, 0):
+        if not payloads or topic.full in self._accepting:
             return
         with suppress(MetadataError, TimeoutError):
             async with timeout_after(READ_TIMEOUT_S):
@@ -36,6 +37,4 @@ class JsonCheck:
             if is_binary(history.current):
                 refuse_json(topic.full, payloads)
                 return
-        if len(self._accepts_until_s) >= MAX_TOPICS:
-            self._accepts_until_s.clear()
-        self._accepts_until_s[topic.full] = self._clock.monotonic_s() + REMEMBERED_S
+        self._accepting[topic.full] = None

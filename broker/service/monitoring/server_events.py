@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
+from cachetools import FIFOCache
+
 from magnetar.admin.event_values import ClusterEvent
 from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieDirectory, BookieRegistration, BookieRepository
@@ -43,7 +45,7 @@ class ServerEvents:
         self._clock = clock
         self._running: set[Server] = set()
         self._draining: set[Server] = set()
-        self._seen: dict[tuple[Server, str], ClusterEvent] = {}
+        self._seen = FIFOCache[tuple[Server, str], ClusterEvent](MAX_EVENTS)
         self._started_ms = clock.wall_ms()
 
     async def run(self) -> None:
@@ -67,8 +69,6 @@ class ServerEvents:
             event = _event(server, verb, self._clock.wall_ms(), reason)
             log_event(event)
             self._seen[server, verb] = event
-            if len(self._seen) > MAX_EVENTS:
-                del self._seen[next(iter(self._seen))]
             rank = sum(broker.broker_id < self._broker_id for broker in brokers)
             self._recorder.write_within(rank * STAGGER_S)
         self._running = running

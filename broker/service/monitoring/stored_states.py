@@ -11,6 +11,8 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
+from cachetools import LRUCache
+
 from broker.cluster.ownership.ownership import Ownership
 from broker.service.monitoring.inventory import InventoryTopic, TopicInventory
 from broker.topic.state.record_format import RecordFormat
@@ -73,8 +75,10 @@ class StoredStates:
         self._ledgers = ledgers
         self._records = records
         self._slots = asyncio.Semaphore(READS_AT_ONCE)
-        self._cache: dict[tuple[str, object], _Cached] = {}
-        self._cached_bytes = 0
+        # A summary that exceeds the limit is kept too, as the only one.
+        self._cache = LRUCache[tuple[str, object], _Cached](
+            MAX_CACHED_BYTES, lambda cached: min(cached.size_bytes, MAX_CACHED_BYTES)
+        )
 
     async def unloaded(self) -> list[InventoryTopic]:
         """Return this broker's share of the topics that had an owner, and are not loaded now."""
@@ -95,9 +99,8 @@ class StoredStates:
         """
         found, missing = dict[str, Summary](), list[InventoryTopic]()
         for one in topics:
-            cached = self._cache.get(key := (one.name, summarize))
+            cached = self._cache.get((one.name, summarize))
             if cached is not None and cached.listed == one:
-                self._cache[key] = self._cache.pop(key)
                 found[one.name] = cast(Summary, cached.summary)
             else:
                 missing.append(one)
@@ -122,7 +125,7 @@ class StoredStates:
         record, _ = await self._topics.get(topic.name)
         decoded, size_bytes = await self._decode(record, records)
         summary = summarize(record, decoded)
-        self._keep((topic.name, summarize), _Cached(topic, summary, ENTRY_BYTES + size_bytes))
+        self._cache[topic.name, summarize] = _Cached(topic, summary, ENTRY_BYTES + size_bytes)
         return summary
 
     async def current_records(self, topic: str, records: RecordFormat) -> list[object]:
@@ -139,11 +142,3 @@ class StoredStates:
             decoded += map(self._records.decode, own[start : start + RECORDS_PER_TURN])
             await yield_to_loop()
         return decoded, sum(map(len, own))
-
-    def _keep(self, key: tuple[str, object], cached: _Cached) -> None:
-        if (before := self._cache.pop(key, None)) is not None:
-            self._cached_bytes -= before.size_bytes
-        self._cache[key] = cached
-        self._cached_bytes += cached.size_bytes
-        while self._cached_bytes > MAX_CACHED_BYTES and len(self._cache) > 1:
-            self._cached_bytes -= self._cache.pop(next(iter(self._cache))).size_bytes

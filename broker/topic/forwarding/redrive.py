@@ -19,6 +19,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
+from cachetools import TTLCache
+
 from broker.api.requests import (
     InitialPosition,
     OnDeliveries,
@@ -51,7 +53,6 @@ from magnetar.errors import (
 )
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicName
 from metadata.levels import RECIPIENTS
 
@@ -191,7 +192,7 @@ class Redrive:
         self._partitions: dict[str, int] = {}
         self._replicated: dict[TopicName, set[str]] = {}
         self._existing: dict[TopicName, bool] = {}
-        self._permitted = Recent(clock, PERMITTED_S, MAX_PERMITTED)
+        self._permitted = TTLCache[str, None](MAX_PERMITTED, PERMITTED_S, clock.monotonic_s)
         self._refusals: dict[Destination, str] = {}
         self._used: set[str] = set()
         self._labels: dict[Destination, RedriveLabels] = {}
@@ -459,7 +460,7 @@ class Redrive:
     async def _check_permission(self, target: str) -> None:
         if target not in self._permitted:
             await self._permit(TopicName.parse(target))
-            self._permitted.add(target)
+            self._permitted[target] = None
 
     async def _partitions_of(self, topic: str) -> int:
         known = self._partitions.get(topic)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
+
+from cachetools import FIFOCache
 
 from broker.topic.log.compacted_entry import CompactedEntry, parse_block
 from broker.topic.log.holes import LOST
@@ -27,7 +28,7 @@ class CompactedBlocks:
     def __init__(self, log: ManagedLog) -> None:
         self._log = log
         self.store = log.compacted_store()
-        self._blocks: OrderedDict[tuple[int, int], list[CompactedEntry]] = OrderedDict()
+        self._blocks = FIFOCache[tuple[int, int], list[CompactedEntry]](CACHED_BLOCKS)
         self._ends: dict[tuple[int, int], StoredEntry] = {}
         """The last entry, without its body, of each block that was read."""
 
@@ -111,8 +112,6 @@ class CompactedBlocks:
                 " ledgers unclaimed`; to continue without them, truncate the topic"
             ) from error
         self._blocks[key] = found
-        if len(self._blocks) > CACHED_BLOCKS:
-            self._blocks.popitem(last=False)
         if len(self._ends) >= MAX_KNOWN_ENDS or next(iter(self._ends), key)[0] != run.ledger_id:
             self._ends.clear()
         last = found[-1]

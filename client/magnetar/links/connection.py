@@ -20,6 +20,8 @@ from threading import local
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary
 
+from cachetools import FIFOCache
+
 from magnetar import request_id
 from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
@@ -64,7 +66,6 @@ from magnetar.links.stream import (
 )
 from magnetar.links.trust import ClientTls
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 from magnetar.topic import TopicLayout, TopicName
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.cluster_id import CLUSTER_ID_HEADER
@@ -245,7 +246,7 @@ class Connections:
         self._verifying: SharedCalls[grpc.aio.Channel, pb.HelloReply] = SharedCalls()
         self._replaced_s = dict.fromkeys(url.all_addresses, -math.inf)
         self._relayed_owners = RelayedOwners(clock)
-        self._met_through_proxy = Recent(clock, lifetime_s=math.inf, capacity=MAX_REMEMBERED)
+        self._met_through_proxy = FIFOCache[str, None](MAX_REMEMBERED)
         self._lookups = SoftLimit(CONCURRENT_LOOKUPS, SLOW_LOOKUP_S)
         self._lookup_calls = LookupCalls(
             clock,
@@ -726,9 +727,9 @@ class Connections:
                 if not reply.here and reply.owner_address in self._relayed_owners:
                     reply.relay = True
         if reply.here and via != reply.owner_address and not self.settings.only_listed:
-            self._met_through_proxy.add(reply.owner_address)
+            self._met_through_proxy[reply.owner_address] = None
         if reply.relay and not reply.here:
-            self._relayed_owners.add(reply.owner_address)
+            self._relayed_owners[reply.owner_address] = None
         return via, reply
 
     def _is_lost_behind_proxy(self, reply: pb.LookupReply) -> bool:

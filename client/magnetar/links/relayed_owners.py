@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from cachetools import TTLCache
+
 from magnetar.runtime.clock import Clock
-from magnetar.runtime.recent import Recent
 
 REMEMBERED_S: Final = 300.0
 """How long a broker is reached through a relay before a direct connection is tried again."""
 MAX_REMEMBERED: Final = 1_000
 
 
-class RelayedOwners(Recent):
+class RelayedOwners(TTLCache[str, None]):
     """The addresses of brokers that this client can reach only through another broker."""
 
     def __init__(self, clock: Clock) -> None:
-        super().__init__(clock, REMEMBERED_S, MAX_REMEMBERED)
+        super().__init__(MAX_REMEMBERED, REMEMBERED_S, clock.monotonic_s)

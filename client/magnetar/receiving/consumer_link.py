@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, NoReturn
 
+from cachetools import FIFOCache
+
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
@@ -73,7 +75,7 @@ class ConsumerLink(KeptLink):
         self._requests: dict[int, tuple[Fill, asyncio.Future[pb.ConsumeReply]]] = {}
         self._unsent: list[Fill] = []
         self._last_request_id = 0
-        self._damaged: dict[Position, bool] = {}
+        self._damaged = FIFOCache[Position, bool](DAMAGED_ENTRIES)
         """The positions of unreadable entries, and whether each was reported to the application."""
         self._damage: list[MagnetarError] = []
         self._closed_by_broker = False
@@ -570,8 +572,6 @@ class ConsumerLink(KeptLink):
             position = (delivered.ledger_id, delivered.entry_id)
             reported = self._damaged.get(position)
             if reported is None:
-                if len(self._damaged) >= DAMAGED_ENTRIES:
-                    del self._damaged[next(iter(self._damaged))]
                 self._damaged[position] = False
                 raise ConnectionFailed(f"{error}; reconnecting") from error
             self._queue.skip_damaged(delivered)

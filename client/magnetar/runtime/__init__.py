@@ -12,7 +12,6 @@ simulator can pass deterministic ones. The servers' real sockets and disks are i
 - `file_sync`: makes files and folders durable.
 - `small_files`: reads the files that hold settings, keys and credentials.
 - `openid`: HTTP requests to an identity provider.
-- `recent`: a set that forgets each name after a fixed time.
 """
 
 from magnetar.runtime.clock import Clock, SystemClock

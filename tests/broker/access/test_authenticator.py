@@ -113,7 +113,7 @@ async def admits(checks: Authenticator, password: str, name: str = "alice", peer
 async def test_refused_passwords_are_remembered_within_bounds() -> None:
     provider, clock = Passwords(), CountingClock()
     checks = Authenticator({"p": provider}, AuthenticationLimits(refused_s=600, cached=2), clock)
-    for password, calls in (("a", 1), ("a", 1), ("b", 2), ("a", 2), ("c", 3), ("a", 4)):
+    for password, calls in (("a", 1), ("a", 1), ("b", 2), ("a", 2), ("c", 3), ("b", 4), ("a", 5)):
         assert not await admits(checks, password)
         assert provider.calls == calls
 

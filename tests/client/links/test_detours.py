@@ -38,7 +38,7 @@ async def test_only_the_first_stream_tries_an_owner_that_cannot_be_reached() -> 
 def test_an_address_is_tried_again_after_a_while() -> None:
     clock = TestClock()
     detours = RelayedOwners(clock)
-    detours.add("a:1")
+    detours["a:1"] = None
     assert "a:1" in detours and "b:1" not in detours
     clock.ahead_s += REMEMBERED_S + 1
     assert "a:1" not in detours
@@ -47,5 +47,5 @@ def test_an_address_is_tried_again_after_a_while() -> None:
 def test_so_many_are_remembered() -> None:
     detours = RelayedOwners(TestClock())
     for number in range(MAX_REMEMBERED + 1):
-        detours.add(f"a:{number}")
+        detours[f"a:{number}"] = None
     assert "a:0" not in detours and "a:1" in detours

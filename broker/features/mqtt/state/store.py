@@ -6,6 +6,8 @@ from collections import deque
 from dataclasses import dataclass
 from itertools import chain
 
+from cachetools import FIFOCache
+
 from broker.features.mqtt.retained.positions import Positions
 from broker.features.mqtt.retained.table import RetainedTable
 from broker.features.mqtt.state.history import MAX_ENDED, History
@@ -88,7 +90,7 @@ class MqttStore:
         """By a shared subscription's session id, the offline sessions that have its messages."""
         self.newly_stranded: dict[int, None] = {}
         """The keys of `stranded` that delivery has not looked at yet."""
-        self.ended: dict[str, History] = {}
+        self.ended = FIFOCache[str, History](MAX_ENDED)
         """By client id, the histories of the sessions that have ended last."""
         self.was_handed_off = False
         self.is_handed_off = False
@@ -194,20 +196,13 @@ class MqttStore:
                 self.deferring.pop(session, None)
                 del self.sessions[session.id], self.by_client[session.opened.client_id]
                 if session.history is not None and not session.share:
-                    self._keep_history(session.opened.client_id, session.history)
+                    self.ended[session.opened.client_id] = session.history
 
     def history_of(self, client_id: str) -> History:
         """Return the history of a client id, even if its session has ended."""
         if (session := self.by_client.get(client_id)) is not None:
             return session.open_history()
-        if client_id not in self.ended:
-            self._keep_history(client_id, History())
-        return self.ended[client_id]
-
-    def _keep_history(self, client_id: str, history: History) -> None:
-        self.ended[client_id] = history
-        if len(self.ended) > MAX_ENDED:
-            del self.ended[next(iter(self.ended))]
+        return self.ended.setdefault(client_id, History())
 
     def _change_backlog(self, session: MqttSession, change: BacklogChange) -> None:
         match change:

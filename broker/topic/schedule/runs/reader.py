@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import heapq
 from bisect import bisect_left
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, TypeVar
+
+from cachetools import LRUCache
 
 from broker.topic.log.run_store import RunStore
 from broker.topic.schedule.runs.blocks import (
@@ -44,7 +45,7 @@ class RunReader:
 
     def __init__(self, store: RunStore) -> None:
         self._store = store
-        self._names: OrderedDict[tuple[LedgerId, int], list[Name]] = OrderedDict()
+        self._names = LRUCache[tuple[LedgerId, int], list[Name]](NAME_BLOCKS)
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> SortedRun:
         """Open a sorted run, and position its cursors just past the sort key `after`."""
@@ -69,10 +70,6 @@ class RunReader:
         if names is None:
             names = decode_names(await self._entry(run, run.first_names + number))
             self._names[key] = names
-            while len(self._names) > NAME_BLOCKS:
-                self._names.popitem(last=False)
-        else:
-            self._names.move_to_end(key)
         return names
 
     async def _entry(self, run: SortedRun, entry_id: int) -> bytes:
