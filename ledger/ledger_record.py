@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from typing import TypeVar
 
 from ledger.limits import LedgerLimits
 from magnetar.errors import BadVersion, ConnectionLoss
@@ -10,6 +12,9 @@ from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.store import QuotaExceeded
+from serverlib.retries import retried
+
+_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +42,7 @@ class LedgerRecords:
 
     async def read(self, ledger_id: LedgerId) -> tuple[LedgerMetadata, int]:
         """Return the ledger's metadata and its version, retrying for as long as necessary."""
-        pause_s = self._limits.metadata_retry_min_s
-        while True:
-            try:
-                return await self.repository.get(ledger_id)
-            except ConnectionLoss:
-                pause_s = await self._pause(pause_s)
+        return await self._retried(lambda: self.repository.get(ledger_id), ConnectionLoss)
 
     async def write(self, metadata: LedgerMetadata, version: int) -> int | Conflict:
         """Compare and set the metadata.
@@ -52,15 +52,20 @@ class LedgerRecords:
         A write whose response was lost is retried with the same expected version. That is safe,
         because at most one of the attempts can succeed.
         """
-        pause_s = self._limits.metadata_retry_min_s
-        while True:
-            try:
-                return await self.repository.update(metadata, version)
-            except BadVersion:
-                return Conflict(*await self.read(metadata.ledger_id))
-            except (ConnectionLoss, QuotaExceeded):
-                pause_s = await self._pause(pause_s)
+        try:
+            return await self._retried(
+                lambda: self.repository.update(metadata, version), ConnectionLoss, QuotaExceeded
+            )
+        except BadVersion:
+            return Conflict(*await self.read(metadata.ledger_id))
 
-    async def _pause(self, pause_s: float) -> float:
-        await self._clock.sleep(pause_s)
-        return min(pause_s * 2, self._limits.metadata_retry_max_s)
+    async def _retried(
+        self, call: Callable[[], Awaitable[_Result]], *errors: type[Exception]
+    ) -> _Result:
+        return await retried(
+            call,
+            lambda error: isinstance(error, errors),
+            self._clock,
+            first_s=self._limits.metadata_retry_min_s,
+            max_s=self._limits.metadata_retry_max_s,
+        )

@@ -17,6 +17,7 @@ from ledger.limits import LedgerLimits
 from ledger.wire import AddRequest, Status
 from ledger.writer import Target
 from magnetar.ids import BookieId
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 
 NEVER_REFUSED: Final = -1.0
@@ -26,11 +27,10 @@ async def retry_while_overloaded(
     status: Status, add: Callable[[], Awaitable[Status]], clock: Clock, limits: LedgerLimits
 ) -> Status:
     """Return the final status of an add that has no writer, given that of its first attempt."""
-    pause_s = limits.overload_pause_min_s
+    backoff = Backoff(None, limits.overload_pause_min_s, limits.overload_pause_max_s)
     deadline_s = clock.monotonic_s() + limits.overload_timeout_s
     while status is Status.OVERLOADED and clock.monotonic_s() < deadline_s:
-        await clock.sleep(pause_s)
-        pause_s = min(pause_s * 2, limits.overload_pause_max_s)
+        await clock.sleep(backoff.next_s())
         status = await add()
     return status
 

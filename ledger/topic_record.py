@@ -22,6 +22,7 @@ from magnetar.errors import (
     SessionExpired,
 )
 from magnetar.ids import BrokerId, LedgerId
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from metadata.activity import NO_ACTIVITY
 from metadata.store import QuotaExceeded
@@ -185,13 +186,12 @@ class OwnedTopic:
         Retries while the metadata store is unavailable. Raises LedgerFenced if the session has
         ended.
         """
-        pause_s = self._limits.metadata_retry_min_s
+        backoff = self._backoff()
         while self._fenced is None:
             try:
                 return await self._topics.scheduled.mark(self.record.name, ledger_id)
             except (ConnectionLoss, QuotaExceeded):
-                await self._clock.sleep(pause_s)
-                pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
+                await self._clock.sleep(backoff.next_s())
             except (AlreadyClosed, SessionExpired) as error:
                 self.fence(str(error))
         raise self._fenced
@@ -259,8 +259,11 @@ class OwnedTopic:
             self.record, self._version = unconfirmed, version
         self._unconfirmed = None
 
+    def _backoff(self) -> Backoff:
+        return Backoff(None, self._limits.metadata_retry_min_s, self._limits.metadata_retry_max_s)
+
     async def _write(self, wanted: TopicRecord) -> TopicVersion:
-        pause_s = self._limits.metadata_retry_min_s
+        backoff = self._backoff()
         lost = False
         while True:
             if self._fenced is not None:
@@ -277,8 +280,7 @@ class OwnedTopic:
                 version = await self._settled(wanted)
                 if version is not None:
                     return version
-            await self._clock.sleep(pause_s)
-            pause_s = min(pause_s * 2, self._limits.metadata_retry_max_s)
+            await self._clock.sleep(backoff.next_s())
 
     async def _settled(self, wanted: TopicRecord) -> TopicVersion | None:
         """Check whether a write of the topic record succeeded, after its response was lost.

@@ -15,6 +15,7 @@ from typing import Final
 
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MetadataError, NotEmpty, NotFound
+from magnetar.links.backoff import Backoff
 from metadata import paths
 from metadata.batching import BATCH_SIZE, in_batches
 from metadata.bucket_guards import delete_empty_buckets
@@ -47,7 +48,7 @@ class EmptyFolders:
 
     async def run(self, background: BackgroundWork) -> None:
         """Delete the scheduled folders until cancelled."""
-        pause_s = PAUSE_S
+        backoff = Backoff(None, 2 * PAUSE_S, MAX_PAUSE_S)
         while True:
             if not self._waiting:
                 self._has_work.clear()
@@ -58,11 +59,12 @@ class EmptyFolders:
             job = background.begin()
             try:
                 await self.delete(names)
+                backoff.reset()
                 pause_s = PAUSE_S
             except MetadataError as error:
                 _log.info("empty folders of the metadata will be deleted later: %s", error)
                 self._waiting |= dict.fromkeys(names)
-                pause_s = min(2 * pause_s, MAX_PAUSE_S)
+                pause_s = backoff.next_s()
             await job.step(len(names) * len(paths.NAMESPACE_ROOTS))
             await background.clock.sleep(pause_s)
 

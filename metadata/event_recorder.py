@@ -16,6 +16,7 @@ from magnetar.admin.event_values import ClusterEvent
 from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import AlreadyExists, BadVersion, InvalidFrame, MagnetarError, NotFound
 from magnetar.escapes import escaped
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from metadata import paths
 from metadata.cas import MAX_ATTEMPTS
@@ -114,7 +115,7 @@ class EventRecorder:
 
     async def run(self) -> None:
         """Write at most once in `DELAY_S`, until cancelled."""
-        retry_s = DELAY_S
+        backoff = Backoff(None, DELAY_S, MAX_DELAY_S)
         while True:
             await self._has_work.wait()
             await self._clock.sleep(DELAY_S)
@@ -123,10 +124,9 @@ class EventRecorder:
             self._has_work.clear()
             self._due_s = math.inf
             if await self.write():
-                retry_s = DELAY_S
+                backoff.reset()
             else:
-                self.write_within(retry_s)
-                retry_s = min(2 * retry_s, MAX_DELAY_S)
+                self.write_within(backoff.next_s())
 
     async def finish(self) -> None:
         """Try briefly to write what is left, after `run` was cancelled."""

@@ -9,6 +9,7 @@ Modules, in reading order:
 - `metric_table`: the names and help texts of metrics
 - `loop_turns`: measures the longest turn of the event loop
 - `in_turns`: splits a long loop into short turns of the event loop
+- `retries`: repeats a call that failed
 - `throttle`: limits a rate
 - `background_work`: schedules audits and scans, so that clients come first
 - `next_turn`: runs many callbacks in the next turn, for the cost of one

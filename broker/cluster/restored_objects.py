@@ -20,6 +20,7 @@ from ledger.offload.original import OriginalObjects, survey_original
 from ledger.offload.store import OffloadStore
 from ledger.offload.survey import Survey, survey
 from magnetar.errors import EntryUnknown, MagnetarError
+from magnetar.links.backoff import Backoff
 from metadata.topics import LedgerInfo
 
 RETRY_MIN_S: Final = 2.0
@@ -47,15 +48,16 @@ class RestoredObjects:
     async def run(self) -> None:
         """Check periodically, until cancelled."""
         pause_s = self._store.limits.sweep_interval_s * FIRST_SWEEP_SHARE
-        retry_s = RETRY_MIN_S
+        backoff = Backoff(None, RETRY_MIN_S, pause_s)
         while True:
             try:
                 is_done = await self.check()
             except MagnetarError as error:
                 _log.warning("the search for offloaded ledgers was postponed: %s", error)
                 is_done = False
-            await self._ledgers.clock.sleep(pause_s if is_done else min(retry_s, pause_s))
-            retry_s = RETRY_MIN_S if is_done else min(retry_s * 2, pause_s)
+            if is_done:
+                backoff.reset()
+            await self._ledgers.clock.sleep(pause_s if is_done else backoff.next_s())
 
     async def check(self) -> bool:
         """Survey the store if that is due. Return False while a ledger awaits its owner."""

@@ -14,6 +14,7 @@ from ledger.offload.layout import BlockInfo, ObjectDamaged
 from ledger.offload.transfer import LedgerObject
 from magnetar.errors import LedgerError, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop
+from serverlib.retries import retried
 from serverlib.runtime.object_store import ObjectNotFound
 
 DAMAGE: Final = (ObjectDamaged, ObjectNotFound)
@@ -42,27 +43,36 @@ class Retries:
 
     async def run(self, step: Callable[[], Awaitable[_Result]]) -> _Result:
         """Return the step's result. Steps can be nested, and then end with the inner one."""
-        deadline_s, delay_s, damaged = None, FIRST_DELAY_S, count(1)
-        while True:
-            try:
-                return await step()
-            except (LedgerError, MetadataError) as error:
-                now_s = self._clock.monotonic_s()
-                deadline_s = now_s + self._retry_s if deadline_s is None else deadline_s
-                is_damaged = isinstance(error, ObjectDamaged | ObjectNotFound)
-                if (
-                    error is self._final
-                    or now_s >= deadline_s
-                    or (is_damaged and next(damaged) >= DAMAGED_ATTEMPTS)
-                ):
-                    self._final = error
-                    raise
-                self._errors[step] = str(error)
-            try:
-                await self._clock.sleep(delay_s)
-            finally:
-                self._errors.pop(step, None)
-            delay_s = min(delay_s * 2, MAX_DELAY_S)
+        damaged = count(1)
+
+        def attempt() -> Awaitable[_Result]:
+            self._errors.pop(step, None)
+            return step()
+
+        def should_retry(error: BaseException) -> bool:
+            if error is self._final or not isinstance(error, LedgerError | MetadataError):
+                return False
+            is_damaged = isinstance(error, ObjectDamaged | ObjectNotFound)
+            return not is_damaged or next(damaged) < DAMAGED_ATTEMPTS
+
+        async def note(error: BaseException) -> None:
+            self._errors[step] = str(error)
+
+        try:
+            return await retried(
+                attempt,
+                should_retry,
+                self._clock,
+                first_s=FIRST_DELAY_S,
+                max_s=MAX_DELAY_S,
+                limit_s=self._retry_s,
+                before_pause=note,
+            )
+        except (LedgerError, MetadataError) as error:
+            self._final = error
+            raise
+        finally:
+            self._errors.pop(step, None)
 
 
 class BackupReader:

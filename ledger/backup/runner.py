@@ -45,6 +45,7 @@ from metadata.levels import LEVEL
 from metadata.original import OriginalRepository
 from metadata.restorations import Restorations
 from metadata.store import MetadataStore
+from serverlib.retries import retried
 from serverlib.runtime.object_store import ObjectStore, ObjectStoreError
 from serverlib.throttle import Throttle
 
@@ -425,28 +426,29 @@ class _Job:
     async def _retried(
         self, step: Callable[[], Awaitable[_Result]], locked: bool = True
     ) -> _Result:
-        clock, limits = self._context.clock, self._context.limits
-        deadline_s, delay_s = None, limits.retry_delay_s
-        while True:
-            try:
-                result = await step()
-            except _PERMANENT:
-                raise
-            except MagnetarError as error:
-                deadline_s = deadline_s or clock.monotonic_s() + limits.retry_s
-                if clock.monotonic_s() >= deadline_s:
-                    raise
-                _log.warning("backup %s: retrying: %s", self._id, error)
-                if locked:
-                    self._retrying = str(error)
-                    with suppress(ConnectionLoss):
-                        await self._confirm_lock()
-            else:
-                if deadline_s is not None:
-                    self._retrying = ""
-                return result
-            await clock.sleep(delay_s)
-            delay_s = min(delay_s * 2, limits.retry_delay_s * MAX_DELAY_FACTOR)
+        limits, has_failed = self._context.limits, False
+
+        async def note(error: BaseException) -> None:
+            nonlocal has_failed
+            has_failed = True
+            _log.warning("backup %s: retrying: %s", self._id, error)
+            if locked:
+                self._retrying = str(error)
+                with suppress(ConnectionLoss):
+                    await self._confirm_lock()
+
+        result = await retried(
+            step,
+            lambda error: isinstance(error, MagnetarError) and not isinstance(error, _PERMANENT),
+            self._context.clock,
+            first_s=limits.retry_delay_s,
+            max_s=limits.retry_delay_s * MAX_DELAY_FACTOR,
+            limit_s=limits.retry_s,
+            before_pause=note,
+        )
+        if has_failed:
+            self._retrying = ""
+        return result
 
     async def _report(self) -> None:
         while True:

@@ -24,6 +24,7 @@ from ledger.offload.transfer import within
 from magnetar.concurrency.together import all_done, for_each
 from magnetar.errors import MagnetarError
 from magnetar.ids import LedgerId
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from metadata.backups import is_backup_running
 from metadata.ledgers import LedgerRepository
@@ -116,7 +117,7 @@ class ObjectCleaner:
 
     async def run(self) -> None:
         """Delete the objects of removed ledgers, until cancelled."""
-        delay_s = RETRY_MIN_S
+        backoff = Backoff(None, RETRY_MIN_S, self._store.limits.retry_max_s)
         while True:
             await self._has_work.wait()
             try:
@@ -129,10 +130,9 @@ class ObjectCleaner:
                 is_done = False
             if is_done:
                 self._has_work.clear()
-                delay_s = RETRY_MIN_S
+                backoff.reset()
             else:
-                await self._clock.sleep(delay_s)
-                delay_s = min(delay_s * 2, self._store.limits.retry_max_s)
+                await self._clock.sleep(backoff.next_s())
 
     async def delete_pending(self) -> bool:
         """Delete the objects of removed ledgers now. Return False if a backup prevents it."""

@@ -27,6 +27,7 @@ from magnetar.errors import (
     SessionExpired,
     Unauthorized,
 )
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, Network
 from metadata.callbacks import Callbacks, Watches
@@ -251,12 +252,12 @@ class ServedStore:
     # Maintaining the session.
 
     async def _maintain_session(self) -> None:
-        delay_s = RECONNECT_DELAY_S
+        backoff = Backoff(None, RECONNECT_DELAY_S, MAX_RECONNECT_DELAY_S)
         while True:
             link = ServedLink(self._clock, self._on_event, self._on_proof)
             try:
                 await self._open(link)
-                delay_s = RECONNECT_DELAY_S
+                backoff.reset()
                 await self._heartbeats(link)
                 error = link.refusal
             except MagnetarError as failure:
@@ -276,8 +277,7 @@ class ServedStore:
                 continue
             if self._state is SessionState.CONNECTED:
                 self._enter(SessionState.SUSPENDED)
-            await asyncio.sleep(delay_s)
-            delay_s = min(2 * delay_s, MAX_RECONNECT_DELAY_S)
+            await asyncio.sleep(backoff.next_s())
 
     async def _open(self, link: ServedLink) -> None:
         """Connect to the server, log in, and open or resume the session. Raises the error of the

@@ -36,6 +36,7 @@ from magnetar.errors import (
     TransactionError,
     TransactionNotFound,
 )
+from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
 from serverlib.runtime.cycles import free_when_unused
 
@@ -324,7 +325,8 @@ class TransactionCoordinator:
 
     async def _tell_participants(self, transaction: Unfinished) -> None:
         action = Action.APPLY if transaction.status is Status.COMMITTED else Action.DISCARD
-        left, missing, retry_s = [*transaction.participants], set[str](), FIRST_RETRY_S
+        left, missing = [*transaction.participants], set[str]()
+        backoff = Backoff(None, FIRST_RETRY_S, MAX_RETRY_S)
         while True:
             results = await self.context.route(Step(action, transaction.info), left)
             # A topic must be missing twice, because a broker's view of the metadata can lag.
@@ -333,9 +335,7 @@ class TransactionCoordinator:
             left = [x for x in left if isinstance(results[x], MagnetarError) and x not in gone]
             if not left:
                 return
-            retry_s = MAX_RETRY_S if missing else retry_s
-            await self.context.clock.sleep(retry_s)
-            retry_s = min(2 * retry_s, MAX_RETRY_S)
+            await self.context.clock.sleep(MAX_RETRY_S if missing else backoff.next_s())
             self._host.refuse_if_closing()
 
     def close(self) -> None:

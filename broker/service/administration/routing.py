@@ -39,6 +39,7 @@ from magnetar.errors import (
     SubscriptionNotFound,
     TopicNotFound,
 )
+from magnetar.links.backoff import Backoff
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -195,11 +196,10 @@ class Routing:
         """
         failure: MagnetarError | None = None
         unreachable = ""
-        pause_s = OWNER_BACKOFF_S
+        backoff = Backoff(None, OWNER_BACKOFF_S, OWNER_BACKOFF_MAX_S)
         for _ in range(OWNER_ATTEMPTS):
             if failure is not None:
-                await self._clock.sleep(pause_s)
-                pause_s = min(pause_s * 2, OWNER_BACKOFF_MAX_S)
+                await self._clock.sleep(backoff.next_s())
             found = await self._broker.lookup(
                 SYSTEM, name.full, unreachable, create=create, load=load
             )

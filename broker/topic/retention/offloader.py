@@ -18,6 +18,7 @@ from ledger.offloaded_ledgers import OffloadedLedgers, Offloading
 from ledger.position import Position
 from magnetar.errors import EntryUnknown, LedgerFenced, MagnetarError, NotSupported
 from magnetar.ids import EntryId, LedgerId
+from magnetar.links.backoff import Backoff
 from magnetar.runtime.clock import Clock
 from metadata.topics import LedgerInfo, TopicRecord
 from tenants.policies import UNLIMITED, TopicPolicies
@@ -231,7 +232,7 @@ class Offloader:
     async def _run(self) -> None:
         offloading = self._context.offloading
         assert offloading is not None
-        delay_s = RETRY_MIN_S
+        backoff = Backoff(None, RETRY_MIN_S, offloading.store.limits.retry_max_s)
         try:
             while True:
                 try:
@@ -247,8 +248,7 @@ class Offloader:
                     if str(error) != self.last_error:
                         _log.warning("%s: offloading was postponed: %s", self._host.name, error)
                     self.failure = Failure.of(error)
-                await self._wait_for_retry(min(delay_s, offloading.store.limits.retry_max_s))
-                delay_s = min(delay_s * 2, offloading.store.limits.retry_max_s)
+                await self._wait_for_retry(backoff.next_s())
         finally:
             self._task = None
 
