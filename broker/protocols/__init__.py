@@ -13,6 +13,5 @@ port is given.
 - `rocketmq`: RocketMQ 5's gRPC protocol.
 - `tcp_port`: the port that a handler listens on, and what its connections share.
 - `credentials`: the login of a connection, which enters it in the register of connections.
-- `varint`: the variable-length integers of Kafka and MQTT.
 - `grpc_tls`: TLS for the handlers that serve gRPC.
 """

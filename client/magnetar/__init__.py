@@ -17,6 +17,7 @@ The SDK, in reading order:
 - `enums`, `batch_receive_policy`, `dead_letter_policy`, `redelivery_backoff`: option types.
 - `schema`: converts between values and payloads.
 - `confluent_prefix`: the schema id that Confluent's serializers write before a value.
+- `varint`: writes the variable-length integers of Kafka, MQTT and that prefix.
 - `schema_info`, `schema_definitions`: describe schemas to the registry.
 - `errors`: all exceptions.
 - `sending`: producers.

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from magnetar.varint import varint
+
 ID_END: Final = 5
 
 
@@ -29,14 +31,8 @@ def message_position(descriptor: Any) -> bytes:
     for name in descriptor.full_name.removeprefix(f"{scope.package}.").split("."):
         indexes.append([one.name for one in types].index(name))
         types = types[indexes[-1]].nested_type
-    encoded = bytearray()
-    for number in [0] if indexes == [0] else [len(indexes), *indexes]:
-        number <<= 1  # zigzag
-        while number >= 0x80:
-            encoded.append(number & 0x7F | 0x80)
-            number >>= 7
-        encoded.append(number)
-    return bytes(encoded)
+    numbers = [0] if indexes == [0] else [len(indexes), *indexes]
+    return b"".join(varint(number << 1) for number in numbers)  # zigzag
 
 
 def without_protobuf_prefix(payload: bytes) -> bytes:

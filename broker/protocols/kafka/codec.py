@@ -16,8 +16,8 @@ from operator import attrgetter, itemgetter
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
 
-from broker.protocols.varint import varint
 from magnetar.errors import InvalidFrame
+from magnetar.varint import varint
 
 MAX_ITEMS: Final = 200_000
 """The maximum number of array items and tagged fields in one message."""

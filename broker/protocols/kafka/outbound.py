@@ -6,12 +6,12 @@ import struct
 from collections.abc import Sequence
 from typing import Final
 
-from broker.protocols.varint import varint
 from broker.topic.fetching.fetcher import Fetched
 from magnetar.entry import EntryView, Flag, kafka
 from magnetar.entry.foreign import kafka_part
 from magnetar.entry.headers import TAG_PROPERTY, Header, properties_of
 from magnetar.entry.layout import NULL_PROPERTY
+from magnetar.varint import varint
 
 _START: Final = struct.Struct(">qii")
 _NO_EPOCH: Final = -1

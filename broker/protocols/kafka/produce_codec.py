@@ -15,7 +15,7 @@ from broker.protocols.kafka.messages.records import (
     ProduceResponse,
     ProduceTopic,
 )
-from broker.protocols.varint import varint
+from magnetar.varint import varint
 
 VERSION: Final = 9
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from broker.api.refusal import Refusal
 from broker.features.mqtt.reasons import Reason
-from broker.protocols.varint import varint
 from magnetar.errors import InvalidFrame
 from magnetar.mqtt_filters import is_valid_string
+from magnetar.varint import varint
 
 MAX_USER_PROPERTIES: Final = 1_000
 MAX_STRING_BYTES: Final = 0xFFFF

@@ -18,7 +18,6 @@ from broker.protocols.mqtt.fields import (
     encode_property,
 )
 from broker.protocols.mqtt.queue_filters import add_shared_filters, reason_codes
-from broker.protocols.varint import varint
 from broker.settings import MqttLimits
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidFrame
@@ -30,6 +29,7 @@ from magnetar.mqtt_filters import (
     is_topic,
     without_share,
 )
+from magnetar.varint import varint
 
 V5: Final = 5
 NEVER_EXPIRES: Final = 0xFFFFFFFF

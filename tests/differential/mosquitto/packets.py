@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from broker.protocols.mqtt.fields import Reader, binary
-from broker.protocols.varint import varint
+from magnetar.varint import varint
 from tests.broker.protocols.mqtt.raw import packet
 
 CONNACK, PUBLISH, PUBACK, PUBREC, PUBREL, PUBCOMP = range(2, 8)

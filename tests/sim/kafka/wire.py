@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterator, Sequence
 from broker.protocols.kafka.apis import API_VERSIONS, APIS, REQUEST_HEADER, SIZE, Header
 from broker.protocols.kafka.codec import Reader, decode, encode
 from broker.protocols.kafka.messages import records
-from broker.protocols.varint import varint
 from magnetar.entry import kafka
+from magnetar.varint import varint
 
 API_OF = {api.request: api for api in APIS.values()}
 TIME_MS = 1_700_000_000_000

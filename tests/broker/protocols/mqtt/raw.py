@@ -15,7 +15,7 @@ from broker.protocols.mqtt.fields import (
     encode_properties,
     varint_at,
 )
-from broker.protocols.varint import varint
+from magnetar.varint import varint
 
 WAIT_S = 60
 _BYTE_PROPERTIES = (0x24, 0x25, 0x28, 0x29, 0x2A)

@@ -1,4 +1,4 @@
-"""The variable-length integer that Kafka's and MQTT's protocols share."""
+"""The variable-length integer that Kafka, MQTT and Confluent's prefix share."""
 
 from __future__ import annotations
 
