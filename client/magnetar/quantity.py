@@ -139,6 +139,14 @@ def size_text(size_bytes: float) -> str:
     return naturalsize(size_bytes, binary=True)
 
 
+def duration(seconds: float) -> str:
+    """Format a duration for people, rounded down, in its largest unit that gives at least 2."""
+    for unit, length_s in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+        if seconds >= 2 * length_s:
+            return f"{seconds // length_s:,.0f} {unit}"
+    return "1 second" if int(seconds) == 1 else f"{max(int(seconds), 0)} seconds"
+
+
 def _sum(text: str, words: Mapping[str, int]) -> int | None:
     """Add up parts such as `1h 30m`. Return None if the text has another form."""
     text = text.strip()

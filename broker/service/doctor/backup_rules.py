@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from broker.service.doctor.findings import WARNING, Code, duration, magnetar, short_name
+from broker.service.doctor.findings import WARNING, Code, magnetar, short_name
 from magnetar.admin.inspection_values import Finding
+from magnetar.quantity import duration
 from metadata.backups import BackupsRecord, BackupState
 
 LONG_MS: Final = 6 * 3_600_000

@@ -12,13 +12,13 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
 from magnetar.abridge import quoted
 from magnetar.admin.device_values import Device, Disconnect, DroppedMessages, Takeover
 from magnetar.admin.inspection_values import Finding, Subject
+from magnetar.quantity import duration
 
 REPEATED_TAKEOVERS: Final = 4
 """So many within `LAGGING_S` are more than a device that reconnects over a bad network causes."""

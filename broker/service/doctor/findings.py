@@ -154,11 +154,3 @@ def lifting(text: str, topic: str) -> str:
 
 def counted(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'s' * (count != 1)}"
-
-
-def duration(seconds: float) -> str:
-    """Format a duration in its largest unit that gives at least 2."""
-    for unit, length_s in (("day", 86_400), ("hour", 3_600), ("minute", 60)):
-        if seconds >= 2 * length_s:
-            return counted(int(seconds // length_s), unit)
-    return counted(max(int(seconds), 0), "second")

@@ -14,7 +14,6 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
@@ -22,6 +21,7 @@ from broker.topic.retention.holds import TRANSACTION
 from magnetar.admin.group_values import GroupDetails, Rebalance
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.topic_values import GroupMemberStats, GroupStats, HoldStats, TopicStats
+from magnetar.quantity import duration
 from magnetar.topic import TopicName
 
 SHOWN_PARTITIONS: Final = 5

@@ -17,7 +17,6 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
@@ -32,6 +31,7 @@ from broker.topic.retention.holds import (
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.topic_values import HoldStats, TopicStats
 from magnetar.mqtt_filters import SHARE_PREFIX
+from magnetar.quantity import duration
 
 MQTT_BACKLOG_MESSAGES: Final = 100_000
 """Devices are often offline for long, so only the size of a session's backlog counts."""

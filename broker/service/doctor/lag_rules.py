@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from broker.service.doctor.findings import LAGGING_S, duration
+from broker.service.doctor.findings import LAGGING_S
 from broker.topic.traffic import WINDOW_S
 from magnetar.admin.topic_values import Lag, SubscriptionStats
+from magnetar.quantity import duration
 
 MIN_SILENCE_S: Final = 10
 SILENT_INTERVALS: Final = 10

@@ -14,13 +14,13 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import UnroutableMessages
 from magnetar.admin.inspection_values import Finding, Subject
+from magnetar.quantity import duration
 
 QUEUE: Final = "queue"
 UNACKNOWLEDGED_S: Final = 30

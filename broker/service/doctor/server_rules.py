@@ -17,7 +17,6 @@ from broker.service.doctor.findings import (
     NOTE,
     WARNING,
     Code,
-    duration,
     lifting,
     magnetar,
     short_name,
@@ -29,6 +28,7 @@ from broker.topic.replication.sender import full_link
 from ledger.repair.roster import Roster
 from magnetar.admin.inspection_values import Finding
 from magnetar.ids import BookieId
+from magnetar.quantity import duration
 from magnetar.wire.releases import UPGRADE_BROKERS
 from metadata.bookie_marks import BookieMark
 from metadata.bookies import BookieRegistration

@@ -16,7 +16,6 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     lifting,
     magnetar,
     short_name,
@@ -25,6 +24,7 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import SubscriptionStats, TopicStats
 from magnetar.dead_letter import REDRIVE
 from magnetar.enums import ConsumerType
+from magnetar.quantity import duration
 from magnetar.topic import TopicName
 from tenants.group_policies import DEAD_LETTERS, dead_letter_rule_of
 

@@ -13,7 +13,6 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     lifting,
     magnetar,
     short_name,
@@ -22,6 +21,7 @@ from broker.service.doctor.transaction_rules import OpenTransactions
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION, PEER, SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import Blocked, HoldStats, QuotaStats, SpaceReport, TopicStats
+from magnetar.quantity import duration
 from magnetar.topic import TopicName
 
 UNLOADABLE: Final = "unloadable"

@@ -17,13 +17,13 @@ from broker.service.doctor.findings import (
     WARNING,
     Code,
     counted,
-    duration,
     magnetar,
     short_name,
 )
 from broker.topic.retention.holds import SUBSCRIPTION, TRANSACTION
 from magnetar.admin.inspection_values import Finding, Subject
 from magnetar.admin.topic_values import HoldStats, TopicStats
+from magnetar.quantity import duration
 from magnetar.topic import TopicName
 
 KIND: Final = "transactions"

@@ -18,14 +18,14 @@ from broker.protocols.http.console import formats
 from broker.protocols.http.console.charts import MINUTES
 from broker.protocols.http.console.page import Values, hidden_field, url
 from broker.protocols.http.console.payloads import FORMATS, format_payload, payload_of
-from broker.service.doctor.findings import counted, duration, short_name
+from broker.service.doctor.findings import counted, short_name
 from magnetar import __version__
 from magnetar.abridge import abridged
 from magnetar.admin.destructive import inspection_first
 from magnetar.admin.inspection_values import Subject
 from magnetar.dead_letter import REDRIVE
 from magnetar.escapes import escaped, escaped_text
-from magnetar.quantity import size_text
+from magnetar.quantity import duration, size_text
 
 MAX_VALUE_CHARACTERS: Final = 120
 MAX_TEXT_CHARACTERS: Final = 2_000

@@ -26,7 +26,7 @@ from broker.service.administration.topics.listing import check_scope
 from broker.service.administration.topics.loading_topics import STILL_LOADING, loading_or_closing
 from broker.service.broker import Broker
 from broker.service.doctor.device_rules import is_suspect, is_troubled, of_device, of_history
-from broker.service.doctor.findings import duration, short_name
+from broker.service.doctor.findings import short_name
 from broker.service.monitoring.inventory import InventoryTopic
 from magnetar.abridge import quoted
 from magnetar.admin.device_values import (
@@ -42,6 +42,7 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import InvalidArgument, MessageNotFound, NotSupported, ResourceNotFound
 from magnetar.mqtt_filters import is_filter, is_topic
+from magnetar.quantity import duration
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
 
