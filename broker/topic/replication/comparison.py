@@ -19,12 +19,12 @@ from broker.topic.state.origin_map import (
     HERE,
     OriginLedger,
     OriginMap,
-    Run,
+    OriginRun,
     cluster_of,
     created_ms_of,
     key_after,
 )
-from broker.topic.state.replication_records import PeerCheck, PeerCursor, Progress
+from broker.topic.state.replication_records import PeerCheck, PeerCursor, TopicPosition
 from broker.topic.state.replication_state import Watermarks
 from magnetar.wire import broker_pb2 as pb
 from tenants.policies import ReplicationStart
@@ -199,7 +199,7 @@ class Comparison:
         state, check = self._replica.state, cursor.check
         assert check is not None
 
-        def skipped(origins: OriginMap, first: int, end: int) -> list[Run]:
+        def skipped(origins: OriginMap, first: int, end: int) -> list[OriginRun]:
             return [
                 part
                 for run in origins.between(first, end)
@@ -213,7 +213,11 @@ class Comparison:
         return self._rewound(cursor, check, logged, delayed)
 
     def _rewound(
-        self, cursor: PeerCursor, check: PeerCheck, logged: list[Run], delayed: list[Run]
+        self,
+        cursor: PeerCursor,
+        check: PeerCheck,
+        logged: list[OriginRun],
+        delayed: list[OriginRun],
     ) -> PeerCursor:
         """Return the cursor with which these ranges of the log and the schedule are sent."""
         check = replace(check, origins=self._origins_to_relay(check, [*logged, *delayed]))
@@ -222,7 +226,7 @@ class Comparison:
         ordinal = min([cursor.confirmed.ordinal, *(run.first for run in logged)])
         return replace(
             cursor,
-            confirmed=Progress(ordinal, *cursor.confirmed[1:]),
+            confirmed=TopicPosition(ordinal, *cursor.confirmed[1:]),
             check=check,
             missed=_joined([*cursor.missed, *((run.first, run.end) for run in delayed)]),
         )
@@ -237,13 +241,13 @@ class Comparison:
         start: int,
         confirmed: int,
         end: int,
-    ) -> list[Run]:
+    ) -> list[OriginRun]:
         """Return the ranges of the log or the schedule that the peer should have, but lacks.
 
         Replication to the peer began at `start`, and its cursor is at `confirmed`. Unless
         `checks_all` is set, a ledger on the normal route is checked only if the peer reports holes.
         """
-        found: list[Run] = []
+        found: list[OriginRun] = []
         for run in origins.between(0, end):
             origin = run.ledger.origin
             if self._must_relay(origin, ended_ms):
@@ -257,13 +261,13 @@ class Comparison:
             found += held.lacking(part)
         return found
 
-    def _origins_to_relay(self, check: PeerCheck, lacking: Iterable[Run]) -> tuple[str, ...]:
+    def _origins_to_relay(self, check: PeerCheck, lacking: Iterable[OriginRun]) -> tuple[str, ...]:
         """Return `check.origins`, plus the origins in `lacking` that the route does not carry."""
         origins = {run.ledger.origin for run in lacking}
         relayed = {origin for origin in origins if not self._route.carries(origin)}
         return tuple(sorted(relayed.union(check.origins)))
 
-    def _once_held(self, run: Run, check: PeerCheck) -> int:
+    def _once_held(self, run: OriginRun, check: PeerCheck) -> int:
         """Return how many messages in the range `run` the peer is known to have stored at some
         time.
 
@@ -276,7 +280,7 @@ class Comparison:
             return run.length
         return Watermarks(check.sent).passed(run.ledger, run.number, run.length)
 
-    def _never_sent(self, run: Run, check: PeerCheck, newest: Watermarks) -> int:
+    def _never_sent(self, run: OriginRun, check: PeerCheck, newest: Watermarks) -> int:
         """Return how many messages in the range `run` their cluster has left without sending.
 
         That cluster has sent in order, so a message before the peer's `newest` was not meant for
@@ -288,14 +292,14 @@ class Comparison:
             return 0
         return run.length - newest.passed(run.ledger, run.number, run.length)
 
-    def _forgotten_and_lacking(self, check: PeerCheck, held: Holdings) -> Iterator[Run]:
+    def _forgotten_and_lacking(self, check: PeerCheck, held: Holdings) -> Iterator[OriginRun]:
         """Yield messages to relay that the origin map has forgotten, and that the peer lacks.
 
         Only the last one of an origin is known, unless the peer has a part of the same ledger.
         """
         state = self._replica.state
         for ledger, end in state.forgotten:
-            last = Run(0, 1, ledger, end - 1)
+            last = OriginRun(0, 1, ledger, end - 1)
             newest = dict(held.newest(ledger))
             if (
                 ledger.origin not in check.origins
@@ -305,7 +309,7 @@ class Comparison:
                 and not state.cancelled.has(ledger, last.number)
             ):
                 first = last.number if ledger.scheduled else newest.get(ledger, last.number)
-                yield Run(0, end - first, ledger, first)
+                yield OriginRun(0, end - first, ledger, first)
 
 
 def is_unsupplied(origin: str, route: Route, suppliers: Suppliers) -> bool:

@@ -16,7 +16,7 @@ from typing import Final
 from broker.topic.replication.group_cursor import GroupCursor, group_named
 from broker.topic.replication.replica import Replica, SharedCursor
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, Cursor, full_mask
-from broker.topic.state.origin_map import Run
+from broker.topic.state.origin_map import OriginRun
 from broker.topic.state.replication_records import SubscriptionShared
 from broker.topic.state.replication_state import Watermarks
 from broker.topic.state.transaction_state import Ranges
@@ -261,7 +261,7 @@ class CursorChanges:
             cursor.floor < self._origins.first or self._replica.is_compacted
         )
         update.seek_scope.extend(
-            self._replica.span_of(Run(0, end, ledger, 0)) for ledger, end in shared.seek_scope
+            self._replica.span_of(OriginRun(0, end, ledger, 0)) for ledger, end in shared.seek_scope
         )
 
     def _add_acknowledged(
@@ -283,7 +283,7 @@ class CursorChanges:
                 self._add(update, skipped, run, mask)
 
     def _add(
-        self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: Run, mask: int = 0
+        self, update: pb.SubscriptionUpdate, skipped: Watermarks, run: OriginRun, mask: int = 0
     ) -> None:
         """Add the acknowledgements of the message range `run` to an update for the peer.
 
@@ -303,7 +303,7 @@ class CursorChanges:
             else:
                 update.acknowledged.append(self._replica.span_of(rest, mask >> count))
 
-    def _without_withheld(self, name: str, run: Run, mask: int) -> Iterator[pb.Span]:
+    def _without_withheld(self, name: str, run: OriginRun, mask: int) -> Iterator[pb.Span]:
         """Yield the spans of acknowledgements that peers may get, and note the others (G18)."""
         withheld, left_out = (
             self._withheld.between(name, run.first, run.end),
@@ -323,7 +323,7 @@ class CursorChanges:
     def _range(self, first: int, end: int) -> Iterator[pb.Span]:
         return map(self._replica.span_of, self._origins.between(first, end))
 
-    def _masked(self, first: int, mask: int) -> Iterator[tuple[Run, int]]:
+    def _masked(self, first: int, mask: int) -> Iterator[tuple[OriginRun, int]]:
         for run in self._origins.between(first, first + mask.bit_length()):
             if bits := mask >> (run.first - first) & full_mask(run.length):
                 yield run, bits

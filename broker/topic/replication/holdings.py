@@ -10,7 +10,7 @@ from typing import Final
 
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.withdrawn_ids import lacking_runs
-from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
+from broker.topic.state.origin_map import HERE, OriginLedger, OriginRun, cluster_of
 from broker.topic.state.replication_state import Watermarks
 from broker.topic.state.transaction_state import Ranges
 from magnetar.wire import broker_pb2 as pb
@@ -38,8 +38,8 @@ def describe(replica: Replica, deleted_created_ms: int) -> pb.Holdings:
         for ledger, end in found[-MAX_LEDGERS:]:
             ends[ledger] = max(ends.get(ledger, 0), end)
     return pb.Holdings(
-        ledgers=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in ends.items()],
-        forgotten=[replica.span_of(Run(0, end, ledger, 0)) for ledger, end in forgotten],
+        ledgers=[replica.span_of(OriginRun(0, end, ledger, 0)) for ledger, end in ends.items()],
+        forgotten=[replica.span_of(OriginRun(0, end, ledger, 0)) for ledger, end in forgotten],
         deleted_created_ms=deleted_created_ms,
         lacking=map(replica.span_of, _bounded([*lacking_runs(replica)])),
     )
@@ -65,11 +65,11 @@ def describe_skipped(replica: Replica, linked: Collection[str]) -> list[pb.Span]
     return [*map(replica.span_of, _bounded(skipped))]
 
 
-def _bounded(runs: list[Run]) -> list[Run]:
+def _bounded(runs: list[OriginRun]) -> list[OriginRun]:
     """Join the runs of each ledger if there are too many. The peer then resends more."""
     if len(runs) <= MAX_LEDGERS:
         return runs
-    joined: dict[OriginLedger, Run] = {}
+    joined: dict[OriginLedger, OriginRun] = {}
     for run in sorted(runs, key=lambda run: run.number):
         first = joined.get(run.ledger, run)
         joined[run.ledger] = first._replace(length=run.number + run.length - first.number)
@@ -91,7 +91,7 @@ class Holdings:
             numbers = self._lacking.setdefault(replica.ledger_of(span), Ranges())
             numbers.add(span.number, span.number + span.length)
 
-    def lacking(self, run: Run) -> list[Run]:
+    def lacking(self, run: OriginRun) -> list[OriginRun]:
         """Return the parts of the range `run` that the peer lacks."""
         held = max(
             self._ends.get(run.ledger, 0) - run.number,
@@ -108,7 +108,7 @@ class Holdings:
         return ledger in self._lacking
 
     def reaches(self, ledger: OriginLedger, end: int) -> bool:
-        return not self.lacking(Run(0, 1, ledger, end - 1))
+        return not self.lacking(OriginRun(0, 1, ledger, end - 1))
 
     def is_ahead_of(self, own: Collection[OriginLedger]) -> bool:
         """Return whether the peer has seen a higher ledger id than one that this cluster now uses.

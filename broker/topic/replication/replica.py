@@ -25,8 +25,8 @@ from broker.topic.replication.link import Dialer, NoDialer
 from broker.topic.replication.pacing import PeerPacer
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.cursor import Cursor
-from broker.topic.state.origin_map import HERE, OriginLedger, Run
-from broker.topic.state.replication_records import GroupAdvanced, Progress, ReplicationRecord
+from broker.topic.state.origin_map import HERE, OriginLedger, OriginRun
+from broker.topic.state.replication_records import GroupAdvanced, ReplicationRecord, TopicPosition
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from broker.topic.state.state_records import StateRecord
@@ -173,10 +173,10 @@ class Replica:
         return f"{self.site.peers.own_name}/{self.log.managed.record.created_ms}"
 
     @property
-    def end(self) -> Progress:
+    def end(self) -> TopicPosition:
         """The current end of the log and of the schedule."""
         schedule = self.ledger.schedule
-        return Progress(self.log.end_ordinal, schedule.position, schedule.next_sequence)
+        return TopicPosition(self.log.end_ordinal, schedule.position, schedule.next_sequence)
 
     def lists(self, cluster: str) -> bool:
         """Return whether the `replication_clusters` policy names a cluster.
@@ -257,7 +257,7 @@ class Replica:
         """Apply and write a record, and wait until it and all earlier records are durable."""
         await done(partial(self.record, record))
 
-    def span_of(self, run: Run, mask: int = 0) -> pb.Span:
+    def span_of(self, run: OriginRun, mask: int = 0) -> pb.Span:
         """Convert a range of messages to protobuf.
 
         `mask` is a bitmask that selects messages within the range, where 0 means the whole range.

@@ -28,8 +28,8 @@ from broker.topic.replication.value_replicator import (
 from broker.topic.replication.withdrawn_ids import probe_restored_ledgers, refuse_if_undecided
 from broker.topic.schedule.core import NOTHING
 from broker.topic.schedule.records import decode_schedule_record
-from broker.topic.state.origin_map import Run, cluster_of, key_after, key_of, place_of
-from broker.topic.state.replication_records import PeerCursor, Progress
+from broker.topic.state.origin_map import OriginRun, cluster_of, key_after, key_of, place_of
+from broker.topic.state.replication_records import PeerCursor, TopicPosition
 from broker.topic.state.replication_state import Watermarks
 from broker.topic.traffic import TrafficCounter
 from ledger.offload.waiting import StoreUnavailable, short_wait
@@ -109,7 +109,7 @@ class Replicator:
         self._is_healthy = False
         self._oldest_ms = 0
         """A lower bound for the append times in the backlog, or 0 if unknown."""
-        self._dated: Progress | None = None
+        self._dated: TopicPosition | None = None
         self._scanned: ScheduleMark | None = NOTHING
         """The sort key of the last delayed message that `check_missed` has checked.
 
@@ -172,7 +172,7 @@ class Replicator:
         if not self._has_checked_ledgers:
             await probe_restored_ledgers(replica)
             self._has_checked_ledgers = True
-        self._advance(Progress(await replica.first_ordinal()))
+        self._advance(TopicPosition(await replica.first_ordinal()))
         await self._inspect_backlog()
         await self.check_missed()
         comparison = Comparison(replica, self._route, self._suppliers, self.departed)
@@ -279,7 +279,7 @@ class Replicator:
             self._problem, self._is_healthy = "", True
             self._backoff.reset()
 
-    def _advance(self, to: Progress) -> None:
+    def _advance(self, to: TopicPosition) -> None:
         cursor = self.cursor
         self._replica.state.apply(replace(cursor, confirmed=cursor.confirmed.furthest(to)))
         self._replica.topic.peer_advanced()
@@ -287,7 +287,7 @@ class Replicator:
     def give_up_below(self, ordinal: int) -> None:
         """Discard the peer's backlog before the message offset `ordinal`. It will never be sent."""
         dropped = sum(end - first for first, end in self._backlog(ordinal))
-        self._advance(Progress(ordinal))
+        self._advance(TopicPosition(ordinal))
         if dropped:
             cursor, check = self.cursor, self.cursor.check
             self._replica.record(
@@ -345,7 +345,7 @@ class Replicator:
             if is_unsupplied(run.ledger.origin, self._route, self._suppliers):
                 wanted = run.first  # retention must wait for the comparison
                 break
-        self._advance(Progress(wanted))
+        self._advance(TopicPosition(wanted))
         confirmed = self.cursor.confirmed
         if confirmed != self._dated:
             entry = await self._entry_near(confirmed.ordinal)
@@ -400,7 +400,7 @@ class Replicator:
             )
         return PeerTrace(peer, "confirmed")
 
-    def _trace_fired(self, run: Run) -> PeerTrace:
+    def _trace_fired(self, run: OriginRun) -> PeerTrace:
         """Trace a delayed message that is due, which was sent when it was scheduled."""
         known = next(self._replica.state.schedule.find(run.ledger, run.number, 1), None)
         if known is None:

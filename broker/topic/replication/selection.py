@@ -20,7 +20,7 @@ from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import (
     HERE,
     OriginLedger,
-    Run,
+    OriginRun,
     cluster_of,
     key_of,
     schedule_number,
@@ -86,7 +86,7 @@ class Selection:
         check = self._cursor.check
         return self._route.carries(origin) or (check is not None and origin in check.origins)
 
-    def may_want(self, run: Run) -> bool:
+    def may_want(self, run: OriginRun) -> bool:
         """Return whether the message range `run` may contain messages for this peer.
 
         This checks only where the messages were first published, and does not read them.
@@ -153,7 +153,9 @@ class Selection:
             mask ^= 1 << index
         return added, mask
 
-    def _add_due(self, frame: pb.ReplicateRequest, run: Run, batch: Buffer, index: int) -> int:
+    def _add_due(
+        self, frame: pb.ReplicateRequest, run: OriginRun, batch: Buffer, index: int
+    ) -> int:
         origin, ledger_id, _ = run.ledger
         if not self._may_send(origin):
             return 0

@@ -20,7 +20,7 @@ from broker.topic.replication.schema_versions import SentSchemas
 from broker.topic.replication.selection import Selection
 from broker.topic.schedule.records import Cancelled, decode_schedule_record
 from broker.topic.state.origin_map import HERE, OriginLedger
-from broker.topic.state.replication_records import Progress
+from broker.topic.state.replication_records import TopicPosition
 from ledger.log_entry import LogEntry
 from ledger.offload.waiting import short_wait
 from magnetar.entry import parse_header
@@ -73,7 +73,7 @@ class _Claim(NamedTuple):
     log and the schedule have been sent up to the position `end`.
     """
 
-    end: Progress
+    end: TopicPosition
     complete_until_ms: Mapping[str, int]
 
 
@@ -81,7 +81,7 @@ class _Claim(NamedTuple):
 class PendingFrame:
     """The bookkeeping for a frame that the peer has not confirmed yet."""
 
-    end: Progress
+    end: TopicPosition
     sent_s: float = math.inf
     """When its last part was sent."""
     oldest_ms: int = 0
@@ -137,7 +137,7 @@ class Sender:
         self.in_flight: deque[PendingFrame] = deque()
 
     @property
-    def _cursor(self) -> Progress:
+    def _cursor(self) -> TopicPosition:
         return self._replica.state.cursors[self._route.peer].confirmed
 
     @property
@@ -224,7 +224,7 @@ class Sender:
             self.subscriptions_changed()
             await self._until_next_heartbeat(claim.end)
 
-    async def _until_next_heartbeat(self, end: Progress) -> None:
+    async def _until_next_heartbeat(self, end: TopicPosition) -> None:
         """Wait for a multiple of the interval, as all idle topics do, or less if `end` moves."""
         step_s = self._limits.heartbeat_s / BUSY_HEARTBEAT_FACTOR
         interval = round(self._clock.monotonic_s() / step_s) // BUSY_HEARTBEAT_FACTOR
@@ -254,7 +254,7 @@ class Sender:
             sum(pending.size_bytes for pending in self.in_flight) < self._limits.window_bytes
         )
 
-    def _has_sent(self, end: Progress) -> bool:
+    def _has_sent(self, end: TopicPosition) -> bool:
         return self._sent.ordinal >= end.ordinal and self._sent.record >= end.record
 
     async def _send_frame(self) -> bool:
@@ -345,7 +345,7 @@ class Sender:
             added = self._selection.add_record(frame, entry.position, record)
             self._count(pending, added, len(entry.body), record.header.append_time_ms)
             numbered = 0 if isinstance(record, Cancelled) else parse_header(record.batch).count
-            self._sent = Progress(
+            self._sent = TopicPosition(
                 self._sent.ordinal, entry.position, record.header.first_sequence + numbered
             )
         return remaining_bytes

@@ -16,7 +16,7 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.replication.group_cursor import GroupCursor, group_named
 from broker.topic.replication.replica import Replica, SharedCursor
 from broker.topic.state.cursor import CHUNK_BITS, CHUNK_ORDINALS, OrdinalBitmap, full_mask
-from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of
+from broker.topic.state.origin_map import HERE, OriginLedger, OriginRun, cluster_of
 from broker.topic.state.replication_records import BacklogDropped, SubscriptionShared
 from broker.topic.state.replication_state import Watermarks, held_records
 from broker.topic.subscriptions.subscription import Subscription
@@ -286,7 +286,7 @@ class SharedSubscriptions:
             ledger, mask = self._replica.ledger_of(span), int.from_bytes(span.mask, "little")
             count = scope.passed(ledger, span.number, span.length)
             if mask >> count if mask else count < span.length:
-                rest = Run(0, span.length - count, ledger, span.number + count)
+                rest = OriginRun(0, span.length - count, ledger, span.number + count)
                 spans.append(self._replica.span_of(rest, mask >> count))
         self._acknowledge(subscription, spans)
 
@@ -401,7 +401,7 @@ class SharedSubscriptions:
                     bits = mask >> (at - first) & full_mask(run.end - at) if mask >= 0 else -1
                     yield at, run.end, bits
 
-    def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[Run, int]]:
+    def _find(self, spans: Iterable[pb.Span]) -> Iterator[tuple[OriginRun, int]]:
         """Find the messages of `spans` in the local log, and yield them as (range, bitmask) pairs.
 
         The bitmask selects messages within the range, where -1 means the whole range.

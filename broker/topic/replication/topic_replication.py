@@ -28,14 +28,14 @@ from broker.topic.replication.withdrawn_ids import (
     withdraw_missing,
 )
 from broker.topic.replication.withholding import ReadStats, Withholding
-from broker.topic.state.origin_map import Run, cluster_of, key_after
+from broker.topic.state.origin_map import OriginRun, cluster_of, key_after
 from broker.topic.state.replication_records import (
     TRUNCATED,
     DeadLettersShared,
     LedgerOffset,
     PeerCursor,
-    Progress,
     Received,
+    TopicPosition,
 )
 from broker.topic.state.state_records import ForwardPlanned
 from broker.topic.state.transaction_state import Ranges
@@ -179,7 +179,9 @@ class TopicReplication:
         ends = [*(first for first, _ in starts), log.end_ordinal][1:]
         for (first, ledger_id), end in zip(starts, ends, strict=True):
             state.log.add(
-                Run(first, log.messages_between(first, end), state.own_ledger(ledger_id), first)
+                OriginRun(
+                    first, log.messages_between(first, end), state.own_ledger(ledger_id), first
+                )
             )
         state.tracking, state.own_origin = True, self._replica.origin
         log.on_entry = self._entry_stored
@@ -246,7 +248,7 @@ class TopicReplication:
                 )
 
     def _cursor_for(self, peer: str) -> PeerCursor:
-        before = self._state.cursors.get(peer, PeerCursor(peer, Progress(), active=False))
+        before = self._state.cursors.get(peer, PeerCursor(peer, TopicPosition(), active=False))
         if before.active:
             return before
         end = self._replica.end

@@ -20,7 +20,7 @@ class Choice(Enum):
     """This cluster had the value, and may have removed it on purpose."""
 
 
-class History(NamedTuple):
+class ValueHistory(NamedTuple):
     """What is known of the past of an offered value, and of this cluster's value for its key."""
 
     had_offered: bool
@@ -37,7 +37,7 @@ class History(NamedTuple):
     """Whether one value was delayed, and the cluster with the other one has stored it too."""
 
 
-def choose(offered: Value, own: Value | None, history: History, *, is_resized: bool) -> Choice:
+def choose(offered: Value, own: Value | None, history: ValueHistory, *, is_resized: bool) -> Choice:
     """Return the fate of an offered value. `own` is the latest message here with the same key."""
     is_tombstone = offered.kind & Kind.TOMBSTONE
     if own is not None:
@@ -54,7 +54,7 @@ def choose(offered: Value, own: Value | None, history: History, *, is_resized: b
     return Choice.REFUSE if history.was_compared else Choice.TAKE
 
 
-def _is_newer(offered: Value, own: Value, history: History) -> bool:
+def _is_newer(offered: Value, own: Value, history: ValueHistory) -> bool:
     """Order two values of a key, so that both clusters come to the same result."""
     if history.had_delayed:
         if history.had_offered != history.peer_had_own:

@@ -15,7 +15,7 @@ from broker.topic.replication.receiver import MAX_NUMBER, MAX_ORIGIN_BYTES, repl
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
-from broker.topic.replication.value_choice import Choice, History, choose
+from broker.topic.replication.value_choice import Choice, ValueHistory, choose
 from broker.topic.replication.value_link import AnsweringLink, store_value
 from broker.topic.replication.value_table import (
     ALL_KEYS,
@@ -26,7 +26,7 @@ from broker.topic.replication.value_table import (
     place_of,
 )
 from broker.topic.state.cursor import full_mask
-from broker.topic.state.origin_map import HERE, OriginLedger, Run, cluster_of, created_ms_of
+from broker.topic.state.origin_map import HERE, OriginLedger, OriginRun, cluster_of, created_ms_of
 from broker.topic.state.replication_records import TRUNCATED, ValuesCompared
 from broker.topic.state.replication_state import VALUE, Copied
 from magnetar.entry import Formats, Origin, Prefix, check, encode_prefix
@@ -194,7 +194,7 @@ class ValueReceiver:
         else:
             self._postpone(offered)
 
-    def _want(self, key: bytes, offered: Value, history: History, *, replaces: bool) -> bool:
+    def _want(self, key: bytes, offered: Value, history: ValueHistory, *, replaces: bool) -> bool:
         """Note that a value is wanted, or return False if it must wait for a later comparison.
 
         It waits if too many values are wanted, or if it may still arrive from a third cluster.
@@ -235,7 +235,7 @@ class ValueReceiver:
         is_own = value.origin == self._replica.origin
         return OriginLedger(HERE if is_own else value.origin, value.ledger_id)
 
-    def _history(self, offer: pb.OfferedValue, offered: Value, own: Value | None) -> History:
+    def _history(self, offer: pb.OfferedValue, offered: Value, own: Value | None) -> ValueHistory:
         """Return what is known about the past of an offered value, and of the local value."""
         state = self._replica.state
         ledger = self._ledger_of(offered)
@@ -252,7 +252,7 @@ class ValueReceiver:
             and not (fired and own.kind & Kind.DELAYED)
             and self._peer_holdings.reaches(self._ledger_of(own), own.number + 1)
         )
-        return History(
+        return ValueHistory(
             had_offered=had,
             peer_had_own=peer_had_own,
             was_kept=self._was_kept(offered, stored),
@@ -261,8 +261,8 @@ class ValueReceiver:
             had_delayed=fired is not None or peer_fired_own,
         )
 
-    def _was_kept(self, offered: Value, stored: Run | None) -> bool:
-        """Return `History.was_kept`. `stored` is the message's place in the local log, if known."""
+    def _was_kept(self, offered: Value, stored: OriginRun | None) -> bool:
+        """Return `ValueHistory.was_kept`. `stored` is the message's local place, if known."""
         if not self._replica.is_compacted:
             return False
         if stored is not None and stored.first >= self._start:
@@ -272,7 +272,7 @@ class ValueReceiver:
             earlier is not None and offered.ordinal < earlier.below and earlier.start == self._start
         )
 
-    def _was_compared(self, offered: Value, stored: Run | None, *, had_offered: bool) -> bool:
+    def _was_compared(self, offered: Value, stored: OriginRun | None, *, had_offered: bool) -> bool:
         """Return whether an earlier comparison would have brought a missing value."""
         if (earlier := self._earlier) is None:
             return False

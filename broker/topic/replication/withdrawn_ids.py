@@ -12,7 +12,7 @@ from typing import Final
 
 from broker.topic.log.holes import Hole
 from broker.topic.replication.replica import Replica
-from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.origin_map import OriginLedger, OriginRun
 from broker.topic.state.replication_records import RunsAdded
 from broker.topic.state.replication_state import RUNS_PER_RECORD
 from broker.topic.state.transaction_state import Ranges
@@ -98,7 +98,7 @@ def reinstate_ids(replica: Replica, committed: Ranges) -> None:
     _rename(replica, runs)
 
 
-def _rename(replica: Replica, runs: list[Run]) -> None:
+def _rename(replica: Replica, runs: list[OriginRun]) -> None:
     if not runs:
         return
     for record in replica.state.changes():  # a replay must find the runs that are renamed
@@ -118,7 +118,7 @@ def refuse_if_undecided(replica: Replica) -> None:
         )
 
 
-def lacking_runs(replica: Replica) -> Iterator[Run]:
+def lacking_runs(replica: Replica) -> Iterator[OriginRun]:
     """Yield the withdrawn ids whose messages no peer has sent back."""
     origins = replica.state.log
     for run in origins.between(0, replica.log.gaps.end):
@@ -128,4 +128,4 @@ def lacking_runs(replica: Replica) -> Iterator[Run]:
             for copy in origins.find(ledger, run.number, run.length):
                 returned.add(copy.number, copy.number + copy.length)
             for number, end in returned.outside(run.number, run.number + run.length):
-                yield Run(0, end - number, ledger, number)
+                yield OriginRun(0, end - number, ledger, number)

@@ -1,8 +1,8 @@
 """Translates between a topic's local message numbers and the ids that all clusters share.
 
 A message's *origin id* consists of the ledger that first stored the message, and the message's
-number there. Neighbouring messages usually have consecutive ids, so the map stores ranges (`Run`).
-If only one cluster publishes, there is one range per ledger.
+number there. Neighbouring messages usually have consecutive ids, so the map stores ranges
+(`OriginRun`). If only one cluster publishes, there is one range per ledger.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class OriginLedger(NamedTuple):
     scheduled: bool = False
 
 
-class Run(NamedTuple):
+class OriginRun(NamedTuple):
     """A range of `length` consecutive messages that were first stored in the same `ledger`.
 
     The first message has the number `first` in this cluster, and the number `number` in the cluster
@@ -53,13 +53,13 @@ class Run(NamedTuple):
     def end(self) -> int:
         return self.first + self.length
 
-    def within(self, first: int, end: int) -> Run:
+    def within(self, first: int, end: int) -> OriginRun:
         """Return the part of this range with local message numbers from `first` to `end - 1`.
 
         If no message is in that part, the returned range has a length of zero or less.
         """
         first, end = max(first, self.first), min(end, self.end)
-        return Run(first, end - first, self.ledger, self.number + first - self.first)
+        return OriginRun(first, end - first, self.ledger, self.number + first - self.first)
 
 
 def cluster_of(origin: str) -> str:
@@ -103,8 +103,8 @@ class OriginMap:
     """
 
     def __init__(self) -> None:
-        self.runs: list[Run] = []
-        self._by_ledger: dict[OriginLedger, list[Run]] = {}
+        self.runs: list[OriginRun] = []
+        self._by_ledger: dict[OriginLedger, list[OriginRun]] = {}
         self.end = 0
 
     @property
@@ -112,7 +112,7 @@ class OriginMap:
         """The lowest local number that the map covers."""
         return self.runs[0].first if self.runs else self.end
 
-    def add(self, run: Run) -> None:
+    def add(self, run: OriginRun) -> None:
         """Append a range of messages, ignoring the part that is already in the map."""
         if run.first < self.end:
             run = run.within(self.end, run.end)
@@ -129,13 +129,13 @@ class OriginMap:
             and same[before] is last
             and run.first - last.first == run.number - last.number
         ):
-            longer = Run(last.first, run.end - last.first, last.ledger, last.number)
+            longer = OriginRun(last.first, run.end - last.first, last.ledger, last.number)
             self.runs[-1] = same[before] = longer
         else:
             self.runs.append(run)
             insort(same, run, key=_NUMBER)
 
-    def between(self, first: int, end: int) -> Iterator[Run]:
+    def between(self, first: int, end: int) -> Iterator[OriginRun]:
         """Yield the ranges of messages with local numbers from `first` to `end - 1`."""
         runs = self.runs
         start = max(bisect_right(runs, first, key=_FIRST) - 1, 0)
@@ -143,10 +143,10 @@ class OriginMap:
             if (part := runs[at].within(first, end)).length > 0:
                 yield part
 
-    def at(self, number: int) -> Run | None:
+    def at(self, number: int) -> OriginRun | None:
         return next(self.between(number, number + 1), None)
 
-    def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[Run]:
+    def find(self, ledger: OriginLedger, number: int, length: int) -> Iterator[OriginRun]:
         """Yield the ranges of local messages that have the given origin ids.
 
         The ids are `length` consecutive numbers in the origin `ledger`, starting at `number`.
@@ -163,12 +163,12 @@ class OriginMap:
         for ledger, runs in self._by_ledger.items():
             yield ledger, runs[-1].number + runs[-1].length
 
-    def skipped(self, ledger: OriginLedger) -> Iterator[Run]:
+    def skipped(self, ledger: OriginLedger) -> Iterator[OriginRun]:
         """Yield the ranges of origin ids that the map lacks before the ledger's last message."""
         end = 0
         for run in self._by_ledger.get(ledger, ()):
             if run.number > end:
-                yield Run(0, run.number - end, ledger, end)
+                yield OriginRun(0, run.number - end, ledger, end)
             end = run.number + run.length
 
     def remove(self, first: int, end: int) -> None:
@@ -178,7 +178,7 @@ class OriginMap:
             self.add(run)
         self.end = total
 
-    def rename(self, run: Run) -> None:
+    def rename(self, run: OriginRun) -> None:
         """Give the ledger of `run` to those of its messages that the map lists under another."""
         for part in [*self.between(run.first, run.end)]:
             if part.ledger == run.ledger:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from enum import IntEnum, unique
 from typing import Final, NamedTuple
 
-from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.origin_map import OriginLedger, OriginRun
 from broker.topic.state.record_fields import Reader, Writer
 from broker.topic.state.record_format import RecordFormat
 from ledger.position import BEFORE_FIRST, Position
@@ -23,7 +23,7 @@ class RunsAdded:
     """
 
     scheduled: bool
-    runs: tuple[Run, ...]
+    runs: tuple[OriginRun, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class Received:
     complete_until_ms: tuple[tuple[str, int], ...]
 
 
-class Progress(NamedTuple):
+class TopicPosition(NamedTuple):
     """A position in a topic's log and schedule.
 
     It consists of the log's next message offset, the position of the schedule's last record, and
@@ -50,8 +50,8 @@ class Progress(NamedTuple):
     record: Position = BEFORE_FIRST
     sequence: int = 0
 
-    def furthest(self, other: Progress) -> Progress:
-        return Progress(
+    def furthest(self, other: TopicPosition) -> TopicPosition:
+        return TopicPosition(
             max(self.ordinal, other.ordinal),
             max(self.record, other.record),
             max(self.sequence, other.sequence),
@@ -95,7 +95,7 @@ class PeerCursor:
     """
 
     cluster: str
-    confirmed: Progress
+    confirmed: TopicPosition
     active: bool = True
     topic_created_ms: int = 0
     """The creation time of the peer's copy of the topic, or 0 before the first connection.
@@ -472,7 +472,7 @@ def _read_cursor(data: Reader) -> PeerCursor:
     last = Position(LedgerId(ledger_id - 1), EntryId(entry_id - 1))
     return PeerCursor(
         cluster,
-        Progress(ordinal, last, sequence),
+        TopicPosition(ordinal, last, sequence),
         bool(active),
         data.number(),
         data.number(),
@@ -495,7 +495,7 @@ _READERS: Final[Mapping[int, Callable[[Reader], ReplicationRecord]]] = {
     _Kind.RUNS_ADDED: lambda data: RunsAdded(
         bool(data.number()),
         tuple(
-            Run(data.bitmap(), data.number(), _read_ledger(data), data.number())
+            OriginRun(data.bitmap(), data.number(), _read_ledger(data), data.number())
             for _ in range(data.number())
         ),
     ),

@@ -18,7 +18,7 @@ from broker.topic.state.origin_map import (
     HERE,
     OriginLedger,
     OriginMap,
-    Run,
+    OriginRun,
     key_of,
     schedule_key,
     schedule_number,
@@ -236,20 +236,22 @@ class ReplicationState:
     def _add(self, ledger_id: int, prefix: Prefix, count: int, fired: Sequence[int]) -> None:
         first = prefix.first_ordinal
         if prefix.origin is not None and prefix.origin.entry_id == VALUE:
-            self.log.add(Run(first, count, self.values_ledger, first))
+            self.log.add(OriginRun(first, count, self.values_ledger, first))
             return
         if prefix.origin is not None:
             ledger = self.ledger_of(prefix.origin)
-            self.log.add(Run(first, count, ledger, prefix.watermark))
+            self.log.add(OriginRun(first, count, ledger, prefix.watermark))
             if not ledger.scheduled:
                 self.watermarks.advance(ledger, prefix.watermark + count)
             return
         own = self.own_ledger(ledger_id)
         if not fired:
-            self.log.add(Run(first, count, own, first))
+            self.log.add(OriginRun(first, count, own, first))
         for ordinal, key in enumerate(fired, first):
             known = self.schedule.at(key)
-            self.log.add(known._replace(first=ordinal) if known else Run(ordinal, 1, own, ordinal))
+            self.log.add(
+                known._replace(first=ordinal) if known else OriginRun(ordinal, 1, own, ordinal)
+            )
 
     def record_stored(self, position: Position, new_messages: int, copied: Copied | None) -> None:
         """Register the cross-cluster ids of the messages in a newly stored schedule record.
@@ -265,7 +267,7 @@ class ReplicationState:
             origin, number = copied
             ledger = OriginLedger(origin.cluster_id, origin.ledger_id, scheduled=True)
             self.watermarks.advance(ledger, number + max(new_messages, 1))
-        self.schedule.add(Run(key, new_messages, ledger, number))
+        self.schedule.add(OriginRun(key, new_messages, ledger, number))
 
     def cancellation_stored(self, places: Iterable[SchedulePlace]) -> None:
         for place in places if self.tracking else ():

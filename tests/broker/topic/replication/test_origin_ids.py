@@ -8,7 +8,7 @@ from broker.topic.state.cursor import OrdinalBitmap
 from broker.topic.state.origin_map import (
     OriginLedger,
     OriginMap,
-    Run,
+    OriginRun,
     key_of,
     place_of,
     schedule_key,
@@ -26,14 +26,14 @@ def test_the_map_translates_both_ways_also_after_it_forgot_some() -> None:
     pieces.sort(key=lambda piece: piece[1] + chance.randrange(12))
     origins = OriginMap()
     for at, (ledger, number) in enumerate(pieces):
-        origins.add(Run(3 * at, 3, ledger, number))
-        origins.add(Run(3 * at, 3, ledger, number))
+        origins.add(OriginRun(3 * at, 3, ledger, number))
+        origins.add(OriginRun(3 * at, 3, ledger, number))
 
     origins.forget_oldest(10)
 
     assert origins.first >= 30
     for at, (ledger, number) in enumerate(pieces):
-        expected = [Run(3 * at + 1, 2, ledger, number + 1)] * (3 * at >= origins.first)
+        expected = [OriginRun(3 * at + 1, 2, ledger, number + 1)] * (3 * at >= origins.first)
         assert [*origins.between(3 * at + 1, 3 * at + 3)] == expected
         assert [*origins.find(ledger, number + 1, 2)] == expected
 
@@ -42,9 +42,9 @@ def test_a_run_does_not_span_messages_that_arrived_before_it() -> None:
     """The sender leaves out a cancelled message, and includes it when it sends the batch again."""
     origins, second_entry = OriginMap(), schedule_number(1)
     runs = [
-        Run(schedule_key(1, 0), 3, EAST, 1),
-        Run(schedule_key(2, 0), 1, EAST, 0),
-        Run(schedule_key(2, second_entry), 1, EAST, second_entry),
+        OriginRun(schedule_key(1, 0), 3, EAST, 1),
+        OriginRun(schedule_key(2, 0), 1, EAST, 0),
+        OriginRun(schedule_key(2, second_entry), 1, EAST, second_entry),
     ]
 
     for run in runs:
@@ -59,9 +59,9 @@ def test_one_publishing_cluster_takes_one_run() -> None:
     origins = OriginMap()
 
     for first in range(0, 1_000, 10):
-        origins.add(Run(first, 10, EAST, 500 + first))
+        origins.add(OriginRun(first, 10, EAST, 500 + first))
 
-    assert origins.runs == [Run(0, 1_000, EAST, 500)]
+    assert origins.runs == [OriginRun(0, 1_000, EAST, 500)]
 
 
 def test_ordinals_that_start_again_are_new_in_a_later_ledger_or_another_origin() -> None:

@@ -38,7 +38,7 @@ from broker.topic.state import offset_records as offsets
 from broker.topic.state import transaction_records as transactions
 from broker.topic.state.cursor import FULL_CHUNK
 from broker.topic.state.encrypted_batches import PartlyAcknowledged
-from broker.topic.state.origin_map import OriginLedger, Run
+from broker.topic.state.origin_map import OriginLedger, OriginRun
 from broker.topic.state.priority_index import PrioritiesMarked
 from broker.topic.state.recipients import MessagesAddressed
 from broker.topic.state.replication_records import (
@@ -52,12 +52,12 @@ from broker.topic.state.replication_records import (
     OriginsForgotten,
     PeerCheck,
     PeerCursor,
-    Progress,
     Received,
     RunsAdded,
     RunsLost,
     ScheduleCompared,
     SubscriptionShared,
+    TopicPosition,
     ValuesCompared,
 )
 from broker.topic.state.state_records import (
@@ -173,7 +173,7 @@ RECORDS: dict[str, StateRecord] = {
     "producer_stored": coordinator.ProducerStored(
         "id", ProducerEpoch(7, 3), ProducerEpoch(7, 2), 100, 2**41, Status.ABORTED
     ),
-    "runs_added": RunsAdded(True, (Run(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
+    "runs_added": RunsAdded(True, (OriginRun(2**100, 3, EAST._replace(scheduled=True), 2**21),)),
     "messages_addressed": MessagesAddressed("größe", ((3, 5), (2**40, 2**41))),
     "acknowledgements_withheld": AcknowledgementsWithheld(
         "größe", "persistent://a/b/dead", ((3, 5), (2**40, 2**41)), is_released=True
@@ -188,7 +188,7 @@ RECORDS: dict[str, StateRecord] = {
     "values_compared": ValuesCompared("east/1", 3, 300, 2**41),
     "checked_peer_cursor": PeerCursor(
         "west",
-        Progress(9, Position(4, 2), 7),
+        TopicPosition(9, Position(4, 2), 7),
         True,
         1,
         3,
@@ -196,7 +196,9 @@ RECORDS: dict[str, StateRecord] = {
         PeerCheck(2, 1_700_000_000_000, ((EAST, 12),), 4, 9, ("north/5",)),
     ),
     "received": Received(((EAST, 300),), (("east", 1_700_000_000_123),)),
-    "peer_cursor": PeerCursor("west", Progress(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)),
+    "peer_cursor": PeerCursor(
+        "west", TopicPosition(9, Position(4, 2), 7), False, 1, 3, ((0, 2**90),)
+    ),
     "subscription_shared": SubscriptionShared("s", 5, 300, True, False, ((EAST, 12),)),
     "shared_with_scope": SubscriptionShared("s", 5, 300, seek_scope=((EAST, 12),)),
     "acknowledgements_held": AcknowledgementsHeld("s", EAST, ((2, 0b101),)),
