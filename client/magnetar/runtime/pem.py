@@ -72,7 +72,8 @@ def load_pair(context: ssl.SSLContext, certificate_path: str, key_path: str) -> 
     except OSError as error:
         raise InvalidArgument(
             f"cannot use the certificate {certificate_path} with the key {key_path}: both must be"
-            f" in PEM format, and the key must belong to the first certificate ({error})"
+            " in PEM format with LF or CRLF line ends, and the key must belong to the first"
+            f" certificate ({error})"
         ) from error
     return key, chain
 

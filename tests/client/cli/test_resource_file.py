@@ -64,6 +64,7 @@ tenants:
         ("version: 1\npolicies:\n  retention_minutes:\n", 3, "no value"),
         ("version: 1\nusers: [a]", 2, "must be a mapping"),
         ("version: 1\nusers:\n\ta:", 3, "not tabs"),
+        ("version: 1\nusers: a: b", 2, "quote other colons"),
         ("version: 1\nusers: *\n", 2, "in quotes"),
         ("```yaml\nversion: 1\n```", 1, "quote text that begins with"),
         ("version: 1\n---\nversion: 1", 3, "second document"),

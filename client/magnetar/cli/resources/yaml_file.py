@@ -25,6 +25,7 @@ _NO_VERSION: Final = f"the version is missing; begin with `version: {VERSION}`"
 _NULLS: Final = frozenset({"", "~", "null", "Null", "NULL"})
 _REMEDIES: Final = {
     "cannot start any token": "indent with spaces, not tabs, or quote text that begins with @ or `",
+    "mapping values are not": "put a plain space after each key's colon, and quote other colons",
     "Unicode character escape": "write the character itself, not its escape",
     "alias": "put a value that begins with * in quotes",
 }
