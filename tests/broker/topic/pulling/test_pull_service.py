@@ -309,6 +309,16 @@ class ScriptedLog:
         return
 
 
+async def test_the_error_of_one_partition_ends_the_wait_for_all() -> None:
+    async with world() as made, served(made) as broker, Client(broker.url) as client:
+        puller = await client.create_puller("orders", "s")
+        logs = [ScriptedLog([]), ScriptedLog(ConsumerBusy("another one pulls"))]
+        puller._logs = dict(enumerate(logs))  # type: ignore[arg-type]
+
+        with pytest.raises(ConsumerBusy):
+            await puller.pull(wait_millis=5_000)
+
+
 async def test_the_blocking_sdk_pulls_too() -> None:
     def work(url: str) -> list[bytes]:
         with sync.Client(url) as client:
