@@ -13,6 +13,7 @@ from magnetar import Client, ConsumerType
 from server.local.commands import READY, magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
 from server.local.processes import start, stop
+from tests.compatibility.mixed import PREVIOUS
 from tests.releases import unpack
 from tests.support.waiting import eventually
 
@@ -41,7 +42,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.fixture(scope="module")
 def old_release(tmp_path_factory):
-    return unpack("0.6.0", tmp_path_factory.mktemp("release"))
+    return unpack(PREVIOUS, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture(scope="module", params=["old", "new"])

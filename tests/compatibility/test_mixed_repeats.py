@@ -9,6 +9,7 @@ import pytest
 
 from server.local.commands import tree_environment
 from server.local.process_cluster import ProcessCluster
+from tests.compatibility.mixed import PREVIOUS
 from tests.releases import unpack
 
 pytestmark = pytest.mark.slow
@@ -36,7 +37,7 @@ asyncio.run(main())
 @pytest.mark.parametrize(("old", "result"), [("sdk", "InvalidArgument"), ("broker", "MessageId")])
 def test_repeats_keep_their_ids_and_only_a_new_broker_compares_them(tmp_path, old, result):
     environments = {"sdk": tree_environment(), "broker": tree_environment()}
-    environments[old] = unpack("0.6.0", tmp_path)
+    environments[old] = unpack(PREVIOUS, tmp_path)
     with ProcessCluster(tmp_path / "c", brokers=1, environment=environments["broker"]) as cluster:
         printed = subprocess.check_output(
             [sys.executable, "-c", PROGRAM, cluster.service_url], env=environments["sdk"], text=True

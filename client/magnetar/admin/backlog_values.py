@@ -21,8 +21,7 @@ class SubscriptionBacklog:
         unacknowledged_messages: Those of them that consumers have received.
         consumers: The most consumers that one of these partitions has.
         loaded: Whether a broker has loaded one of them. If not, the figures date from the unload.
-        kind: `"subscription"`, which includes queues, or `"group"`. Empty from a broker of release
-            0.5 or older.
+        kind: `"subscription"`, which includes queues, or `"group"`.
         queue: The name of the queue that the subscription is, or "".
         lag: The backlog's age and rates.
     """

@@ -107,8 +107,7 @@ class Schedule:
             scheduled_id: The id that `send` or `list` returned for the message.
             deliver_at_ms: The new delivery time, in milliseconds since the epoch.
             deliver_after_ms: If positive, the delay from now in milliseconds, measured on the
-                broker's clock. It overrides `deliver_at_ms`. Brokers of older versions ignore the
-                delay and use `deliver_at_ms`.
+                broker's clock. It overrides `deliver_at_ms`.
 
         Returns:
             `MOVED` on success, `DELIVERED` if the message was already delivered, `CANCELLED` if it

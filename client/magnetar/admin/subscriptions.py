@@ -268,8 +268,7 @@ class Subscriptions:
         Raises:
             TopicNotFound: The topic does not exist.
             SubscriptionNotFound: The subscription does not exist.
-            NotSupported: The subscription is not durable, or a broker runs an older version without
-                replication.
+            NotSupported: The subscription is not durable.
         """
         request = pb.SubscriptionRequest(topic=full(topic), subscription=subscription)
         await invoke(self._transport, "ReplicateSubscription", request, pb.DoneReply)

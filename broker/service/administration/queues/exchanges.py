@@ -254,7 +254,7 @@ class Exchanges:
     async def set_policy(
         self, namespace: str, policy: QueuePolicy, *, dry_run: bool = False
     ) -> None:
-        """Create or replace a policy. Raises InvalidArgument, or NotSupported during an upgrade."""
+        """Create or replace a policy. Raises InvalidArgument."""
         rules = policy.pattern, policy.apply_to, policy.priority, encode_table(policy.definition)
         call = self._requests.check_policy if dry_run else self._requests.set_policy
         await call(require_principal(), namespace, Policy(policy.name, policy.is_operator, *rules))
@@ -277,7 +277,7 @@ class Exchanges:
     async def set_defaults(
         self, namespace: str, defaults: QueueDefaults, *, dry_run: bool = False
     ) -> None:
-        """Replace all defaults. Raises InvalidArgument, or NotSupported during an upgrade."""
+        """Replace all defaults. Raises InvalidArgument."""
         call = self._requests.check_policy if dry_run else self._requests.set_policy
         await call(require_principal(), namespace, Defaults(*astuple(defaults)))
 
