@@ -38,11 +38,6 @@ CATALOG = (
                 "    ) -> None:\n        if whole := await self._operations.topic(topic):\n",
                 "    ) -> None:\n        if whole := None:\n",
             ),
-            Change(
-                "broker/service/administration/subscriptions/routed.py",
-                "if not force and len(await self._routing.names(topic)) > 1:",
-                "if False:",
-            ),
         ),
         sites=1,
         steps=("subscribe", "publish", "refuse_deleting_subscription"),
@@ -187,11 +182,6 @@ CATALOG = (
                 "broker/topic/replication/replica.py",
                 "return self.topic.compactor.needed_from is not None",
                 "return False",
-            ),
-            Change(
-                "broker/service/administration/sites/failover.py",
-                "is_older = _is_compacted(topic) and not link.values_status",
-                "is_older = False",
             ),
         ),
         sites=2,

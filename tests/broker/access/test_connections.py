@@ -383,8 +383,8 @@ async def test_a_broker_without_these_calls_is_reported(it, monkeypatch):
         closed = await it.root.connections.close_user(ALICE)
 
     assert (len(found.connections), closed.closed) == (1, 1)
-    assert "release 0.3" in found.page.unanswered["far"]
-    assert closed.unanswered == found.page.unanswered
+    assert "without ListConnections" in found.page.unanswered["far"]
+    assert "without CloseConnections" in closed.unanswered["far"]
 
 
 async def test_rest_and_the_command_line(it, tmp_path):

@@ -34,7 +34,11 @@ async def test_only_a_superuser_of_a_registered_peer_stores_a_valid_copy(
         ) -> str:
             call = channel.stream_stream(REPLICATE)(metadata=[("authorization", bearer(role))])
             for part in (
-                {"open": pb.OpenReplication(topic=ORDERS, sender=sender, receiver="west")},
+                {
+                    "open": pb.OpenReplication(
+                        topic=ORDERS, sender=sender, receiver="west", accepts_empty_replies=True
+                    )
+                },
                 {"copies": [pb.Copy(origin=origin, batch=batch)]},
             ):
                 await call.write(pb.ReplicateRequest(**part).SerializeToString())

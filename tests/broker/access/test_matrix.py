@@ -24,6 +24,7 @@ from broker.protocols.http.rest.routes import ROUTES
 from broker.protocols.rpc.administration.serves import OPERATIONS as ADMIN_CALLS
 from broker.protocols.rpc.operations import OPERATIONS
 from broker.service.administration.operation import operation_of
+from magnetar.entry import Formats
 from magnetar.errors import InvalidArgument
 from magnetar.links.connection import LOOKUP_TOPICS, MULTIPLEX
 from magnetar.wire import admin_pb2, broker_pb2
@@ -106,6 +107,8 @@ def request_of(method: Any, tenant: str) -> bytes:
         request.topics.append(places["topic"])
     if hasattr(part, "subscription"):
         part.subscription = "s"
+    if hasattr(part, "entry_formats"):
+        part.entry_formats = Formats.ALL
     return request.SerializeToString()
 
 

@@ -18,7 +18,7 @@ def test_the_commands_for_failed_servers_need_no_particular_supervisor():
 
     findings = [
         *of_servers(Servers(brokers, ["hung", "down"], roster, None, 0)),
-        *of_brokers(brokers, ["a"], (), [gone], 1_000),
+        *of_brokers(brokers, ["a"], [gone], 1_000),
         metadata_unavailable("the metadata store is down"),
     ]
 

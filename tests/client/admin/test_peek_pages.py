@@ -8,10 +8,9 @@ import pytest
 from typer.testing import CliRunner
 
 from broker.service.administration.messages import stored_messages
-from broker.service.administration.subscriptions import local as local_subscriptions
 from magnetar import MessageId
 from magnetar.cli.app import app
-from magnetar.errors import InvalidArgument, NotSupported
+from magnetar.errors import InvalidArgument
 from magnetar.sync import Client
 
 
@@ -51,20 +50,6 @@ def test_pages_have_every_message_once(url, monkeypatch, partitions, answer_byte
         after = hint.partition("continue with")[2].split()
 
     assert sorted(found) == sorted(ids) and not after
-
-
-def test_a_broker_that_ignores_the_start_repeats_nothing(url, monkeypatch):
-    monkeypatch.setattr(
-        local_subscriptions, "peek", lambda *given: stored_messages.peek(*given[:3])
-    )
-    monkeypatch.setattr("magnetar.cli.messaging.peeking.PAGE_MESSAGES", 3)
-    ids = filled(url, 5)
-
-    page, hint = listed(url)
-
-    assert page == ids[:3] and "there may be more" in hint
-    done = CliRunner().invoke(app, ["dlq", "list", "t", "--after", ids[1], "--url", url])
-    assert isinstance(done.exception, NotSupported)
 
 
 @pytest.mark.parametrize("start", [MessageId(7, 0, 0, 0), MessageId(-1, 10**9, 0, 0)])

@@ -526,14 +526,6 @@ async def test_a_stopping_broker_confirms_and_says_goodbye(cluster, raw):
     assert await raw.drained("q") == [b"a"]
 
 
-async def test_queues_wait_until_every_broker_can_read_them(cluster, monkeypatch):
-    monkeypatch.setattr("broker.cluster.links.server.QUEUES", 99)
-    raw = await cluster.client(await cluster.add())
-
-    with pytest.raises(Closed, match="upgraded"):
-        await raw.declare("q")
-
-
 async def test_an_owner_that_has_missed_a_policy_discards_nothing(cluster, raw, monkeypatch):
     monkeypatch.setattr("broker.features.queues.coordinator.POLICY_WAIT_S", 0)
     sdk = await cluster.sdk()

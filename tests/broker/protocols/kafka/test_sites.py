@@ -81,7 +81,7 @@ class Site:
     def is_at_rest(self, *, adopts: bool, is_linked: bool) -> bool:
         for topic in self.cluster.node.broker.registry.all():
             found = topic.features.get(Groups)
-            if found is None and Groups.is_needed(topic):
+            if found is None and Groups.is_needed(topic.log, topic.state.replication):
                 return False
             if found and (found._store.unmirrored or (adopts and found.translation.proposals())):
                 return False

@@ -7,7 +7,6 @@ import pytest
 from broker.protocols.kafka.errors import Code
 from broker.protocols.kafka.messages import acls, cluster, maintenance, topics
 from broker.settings import KafkaLimits
-from metadata.levels import LEVEL
 from tests.broker.protocols.kafka.admin_requests import alter, configs_of
 from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
@@ -187,15 +186,6 @@ async def test_configs_of_an_older_release_apply_only_when_they_are_set_again(ra
 
     assert await cleanup_of(sdk) == (True, 9000, None)
     await eventually(outdated, [])
-
-
-async def test_a_minimum_lag_is_refused_while_older_brokers_would_ignore_it(raw, monkeypatch):
-    monkeypatch.setattr("broker.service.administration.assembly.TIMED_COMPACTION", LEVEL + 1)
-    assert not await alter(raw, "cleanup.policy", "compact")
-
-    assert await alter(raw, "min.compaction.lag.ms", "9")
-
-    assert (await configs_of(raw))["min.compaction.lag.ms"] == ("0", 5)
 
 
 async def test_a_topic_grows_and_gets_another_id_when_it_is_created_again(raw):

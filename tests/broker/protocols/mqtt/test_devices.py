@@ -84,9 +84,7 @@ async def test_sessions_are_listed_described_and_ended(cluster):
 
 
 @extended
-async def test_an_unloaded_topic_is_listed_without_loading_it_or_reading_others(
-    cluster, monkeypatch
-):
+async def test_an_unloaded_topic_is_listed_without_loading_it_or_reading_others(cluster):
     admin = (await cluster.sdk()).admin
     await cluster.add()
     await offline(cluster, "lamp", "lamp/#", "$share/crew/jobs")

@@ -22,7 +22,7 @@ from broker.features.queues.routing.table import encode_table
 from broker.protocols.amqp.methods import Method
 from broker.protocols.mqtt import fields as mqtt
 from magnetar.admin.acl_values import Acl
-from magnetar.errors import EntryDamaged, NotSupported
+from magnetar.errors import EntryDamaged
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import QUICK, access, client, prepare
 from tests.broker.protocols.amqp import logins as amqp_access
@@ -213,12 +213,6 @@ async def test_an_owner_that_lost_its_first_position_forwards_all_the_same(clust
 
         await worker.consume("all", no_ack=True)
         assert await worker.bodies() == [b"acknowledged"]
-
-
-async def test_the_policy_is_refused_while_a_broker_would_ignore_it(cluster, monkeypatch):
-    monkeypatch.setattr("broker.service.administration.assembly.MQTT_EXCHANGE", 1_000)
-    with pytest.raises(NotSupported, match="during an upgrade"):
-        await join(cluster)
 
 
 async def test_each_side_keeps_its_grants_and_no_denial_is_evaded(made):

@@ -10,7 +10,7 @@ import pytest
 from broker.protocols.rocketmq import service_pb2 as pb
 from broker.protocols.rocketmq.conversion import ms_of, time_of
 from broker.protocols.rocketmq.service import SERVICE, UNSUPPORTED
-from magnetar.errors import NotSupported, TopicNotFound
+from magnetar.errors import TopicNotFound
 from tests.broker.protocols.rocketmq.conftest import kill, limits
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, HOUR_MS, Refused, bodies, connected
 from tests.support.waiting import eventually
@@ -86,21 +86,6 @@ async def test_tags_and_sql_filter_the_messages_of_a_group(raw, at_owner):
     assert bodies(await raw.take("t", 2, "tags", tags="a || c")) == [b"a", b"c"]
     assert bodies(await raw.take("t", 1, "sql", sql="n > 0 AND TAGS <> 'b'")) == [b"c"]
     assert bodies(await at_owner.take("t", 1, "text", sql="TAGS NOT ENDSWITH 'a'")) == [b"b"]
-
-
-async def test_a_filter_that_an_older_broker_cannot_parse_is_not_stored(
-    nodes, raw, sdk, monkeypatch
-):
-    for node in nodes:
-        monkeypatch.setattr(node.broker, "format_level", lambda: 12)
-
-    with pytest.raises(Refused, match=r"UNSUPPORTED.*upgrade"):
-        await raw.receive("t", sql="a CONTAINS 'x'")
-    with pytest.raises(NotSupported, match="upgrade"):
-        await sdk.subscribe("t", "g", filter="a = 1L")
-
-    assert await sdk.admin.subscriptions.list("t") == ("other",)
-    await raw.receive("t", sql="contains = 'x'")
 
 
 async def test_a_delayed_message_waits_and_can_be_recalled_after_its_owner_died(nodes, raw):

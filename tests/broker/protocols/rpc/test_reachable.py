@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-import grpc
 import pytest
 
 from broker.node import BrokerNode
 from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.dead_letter_policy import DeadLetterPolicy
 from magnetar.runtime.network import Address
-from magnetar.wire import broker_pb2 as pb
 from metadata.brokers import BrokerRepository
 from server.local.ports import free_port
 from tests.support.cluster import InProcessCluster
@@ -36,37 +32,6 @@ async def test_a_client_is_served_where_it_came_in(topic: str) -> None:
             consumer = await client.subscribe(topic, "s")
             await (await client.create_producer(topic)).send(b"x")
             assert (await consumer.receive(5_000)).data == b"x"
-
-
-async def test_a_client_of_the_first_release_asks_for_a_relay_and_is_served_too() -> None:
-    port = free_port()
-    async with (
-        InProcessCluster() as made,
-        made.broker("b1", listen=Address("127.0.0.1", port), advertised=NOWHERE),
-        grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel,
-    ):
-        look_up: Any = channel.unary_unary("/magnetar.v1.Broker/Lookup")
-        first = pb.LookupReply.FromString(
-            await look_up(pb.LookupRequest(topic="orders").SerializeToString())
-        )
-        second = pb.LookupReply.FromString(
-            await look_up(
-                pb.LookupRequest(
-                    topic="orders", unreachable_address=first.owner_address
-                ).SerializeToString()
-            )
-        )
-        begin: Any = channel.stream_stream("/magnetar.v1.Broker/Produce")
-        produce = begin()
-        await produce.write(
-            pb.ProduceRequest(
-                open=pb.OpenProducer(topic="orders", relay=second.relay)
-            ).SerializeToString()
-        )
-        opened = pb.ProduceReply.FromString(await produce.read())
-        produce.cancel()
-    assert (first.owner_address, first.relay) == (str(NOWHERE), False)
-    assert second.relay and opened.HasField("opened")
 
 
 async def test_a_broker_reaches_itself_whatever_it_is_known_by() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from broker.features.groups.coordinator import topic_of
@@ -206,7 +208,7 @@ async def test_any_commit_keeps_all_offsets_of_a_group_without_members(alone):
 async def test_the_period_of_a_running_groups_offsets_begins_with_the_upgrade(alone, monkeypatch):
     async with kafka.connected(alone.brokers["b1"].kafka_address) as raw:
         with monkeypatch.context() as patch:
-            patch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 14)
+            patch.setattr("broker.features.groups.coordinator.Coordinator._begin_expiry", Mock())
             for topic in ("t", "left"):
                 await raw.create(topic)
                 assert not await raw.commit("g", topic, 0)

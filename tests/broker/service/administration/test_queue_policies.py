@@ -2,7 +2,6 @@
 
 import pytest
 
-from broker.features.queues import requests
 from broker.features.queues.routing.names import topology_topic
 from magnetar import ConsumerType, errors
 from magnetar.admin.acl_values import Acl
@@ -93,7 +92,7 @@ async def test_a_declaration_without_a_type_gets_the_default_type(boss):
         await queues.create("classic", **IN)
 
 
-async def test_a_refused_call_changes_nothing(nodes, boss, monkeypatch):
+async def test_a_refused_call_changes_nothing(nodes, boss):
     queues, valid = boss.admin.queues, QueuePolicy("p", "", {"max-length": 1})
     await queues.set_policy(valid, dry_run=True, **IN)
     with pytest.raises(errors.InvalidArgument, match="'max-len' is not a key"):
@@ -109,16 +108,6 @@ async def test_a_refused_call_changes_nothing(nodes, boss, monkeypatch):
     for dry_run in (True, False):
         with pytest.raises(errors.InvalidArgument, match="weight"):
             await boss.admin.exchanges.bind("hash", "a/b", "key", dry_run=dry_run, **IN)
-    with monkeypatch.context() as patch:
-        patch.setattr(requests, "QUEUE_POLICIES", 1_000)
-        for call in [
-            lambda: queues.set_policy(valid, **IN),
-            lambda: queues.set_defaults(QueueDefaults("quorum"), **IN),
-            lambda: boss.admin.exchanges.create("h", "x-consistent-hash", **IN),
-            lambda: queues.create("q", arguments={"x-overflow": "reject-publish-dlx"}, **IN),
-        ]:
-            with pytest.raises(errors.NotSupported, match=r"0\.3\.0"):
-                await call()
     assert (await queues.policies(**IN), await queues.defaults(**IN)) == ((), QueueDefaults())
     async with client(nodes[0], "root") as root:
         denial = Acl("User:boss", "write", "topic", "secret", permission="deny")

@@ -250,7 +250,7 @@ async def test_a_queue_continues_by_priority_when_it_is_declared_again(site):
     ]
 
 
-async def test_a_refusal_changes_nothing(site, monkeypatch):
+async def test_a_refusal_changes_nothing(site):
     admin = site.client.admin
     await admin.topics.create("t", partitions=2)
     await send(site.client, "t", bytes(2 << 20))
@@ -275,12 +275,8 @@ async def test_a_refusal_changes_nothing(site, monkeypatch):
     ):
         with pytest.raises(error, match=text):
             await admin.backups.restore_topic(topic, **options)
-    monkeypatch.setattr(site.node.broker, "format_level", lambda: 13)
-    with pytest.raises(NotSupported, match="upgrade"):
-        await admin.backups.restore_topic("t", new_topic="u")
     with pytest.raises(ResourceNotFound, match="no topic was restored"):
         await admin.backups.restore_status()
-    monkeypatch.undo()
     await admin.tenants.set_limits("few", {"max_topics": 2})
     await restored(site.client, "t", new_topic="few/n/t")
 

@@ -8,7 +8,6 @@ from broker.service.administration.messages.stored_messages import peek
 from broker.service.administration.subscriptions.clearing import clearing_targets, skip_to
 from broker.topic.subscriptions.progress_writer import ProgressWriter
 from magnetar import InitialPosition
-from magnetar.errors import NotSupported
 from tenants.policies import TopicPolicies
 from tests.broker.cluster.catalog.site import TOPIC, both_kinds, site
 from tests.broker.topic.replication import clusters as replicated
@@ -130,14 +129,6 @@ async def test_a_late_and_repeated_apply_step_drops_what_was_prepared():
         for _ in range(2):
             await skip_to(topic, topic.subscription_named("s"), targets)
         await check_the_rest(await takeover(made, node, "b2"))
-
-
-async def test_it_is_refused_beside_an_older_broker():
-    async with world() as made:
-        topic, *_ = await prepared(await made.broker())
-        topic.state.level = lambda: 13
-        with pytest.raises(NotSupported, match="during an upgrade"):
-            await clearing_targets(topic, Dropping())
 
 
 async def test_a_peer_gets_the_acknowledgements_when_the_messages_are_due():

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from functools import partial
 
 import aiohttp
 import pytest
 
 from broker.protocols.pulsar.errors import Code
 from magnetar import Client, ConsumerType, DeadLetterPolicy
-from magnetar.errors import InvalidArgument, NotSupported, SubscriptionNotFound
+from magnetar.errors import InvalidArgument, SubscriptionNotFound
 from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.http.rest.world import Rest
 from tests.broker.protocols.pulsar.raw import Refused, connected
@@ -209,35 +208,6 @@ async def test_a_constant_policy_accepts_only_its_value(call):
     path = f"{NAMESPACE}/schemaAutoUpdateCompatibilityStrategy"
     await call("PUT", path, "AutoUpdateDisabled")
     assert await call("GET", path) == (200, "AutoUpdateDisabled")
-
-
-async def test_new_policies_and_properties_wait_for_the_end_of_an_upgrade(call, sdk, monkeypatch):
-    admin = sdk.admin
-    await admin.topics.create("t")
-    await admin.subscriptions.create("t", "s")
-    monkeypatch.setattr("metadata.levels.SteadyLevel.update", lambda *_: 13)
-    for policy in (
-        {"auto_create_subscriptions": False},
-        {"clear_backlog_drops_delayed": True},
-        {"delayed_delivery": False},
-        {"encryption_required": True},
-        {"max_delivery_delay_ms": 1},
-    ):
-        for change in (
-            partial(admin.policies.set, policy, topic="t"),
-            partial(admin.policies.set, policy, namespace="public/default"),
-            partial(admin.namespaces.create, "public/new", policies=policy),
-        ):
-            with pytest.raises(NotSupported, match="during an upgrade"):
-                await change()
-    assert "during an upgrade" in str(await call("POST", f"{NAMESPACE}/encryptionRequired", True))
-    for path in (NAMESPACE, f"{TOPIC}/subscription/s"):
-        assert "during an upgrade" in str(await call("PUT", f"{path}/properties", {"a": "1"}))
-        assert await call("GET", f"{path}/properties") == (200, {})
-    async with connected(call.node.pulsar_address) as raw:
-        await raw.subscribe(FULL, subscription_properties=[{"key": "a", "value": "1"}])
-    await admin.topics.unload("t")
-    assert not await admin.subscriptions.properties("t", "s")
 
 
 @pytest.mark.parametrize("partitions", [0, 2])

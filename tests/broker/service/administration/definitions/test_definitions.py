@@ -14,7 +14,7 @@ from broker.service.administration.definitions.reader import read_definitions
 from magnetar.admin.acl_values import PatternPermission
 from magnetar.admin.exchange_values import QueueDefaults
 from magnetar.cli.app import app
-from magnetar.errors import InvalidArgument, MagnetarError, NotSupported, Unauthorized
+from magnetar.errors import InvalidArgument, MagnetarError, Unauthorized
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, client, prepare
 from tests.broker.peers.sites import sites
@@ -94,7 +94,7 @@ async def test_clients_behave_as_with_rabbitmq_and_a_second_site_gets_the_same(
         )
 
 
-async def test_a_refused_import_changes_nothing(node, admin, export, monkeypatch):
+async def test_a_refused_import_changes_nothing(node, admin, export):
     await admin.queues.create("old")
     await admin.topics.create("parts", partitions=2)
     await admin.tenants.set_limits("public", {"max_topics": 12, "max_users": 12})
@@ -119,9 +119,6 @@ async def test_a_refused_import_changes_nothing(node, admin, export, monkeypatch
         broken[section] += items
         with pytest.raises(MagnetarError, match=f"{problem}.*nothing was changed"):
             await admin.exchanges.import_definitions(broken)
-    with monkeypatch.context() as patch, pytest.raises(NotSupported, match="upgrade"):
-        patch.setattr("broker.service.administration.definitions.importer.PATTERN_PERMISSIONS", 99)
-        await admin.exchanges.import_definitions(export)
     assert await admin.exchanges.export_definitions() == before
 
 
