@@ -10,6 +10,7 @@ import functools
 import gc
 import logging
 import os
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -48,6 +49,8 @@ pytest.register_assert_rewrite(
 )
 
 REPOSITORY = Path(__file__).resolve().parent.parent
+QUICK = "not slow and not extended"
+NOT_QUICK = re.compile(r"^pytestmark = \[?pytest\.mark\.(extended|slow)\b", re.MULTILINE)
 
 # The same examples in every run, and no verdict that depends on how busy the machine is.
 settings.register_profile(
@@ -111,6 +114,21 @@ def counted_ledger_ids(monkeypatch) -> None:
         return FreshIds(*arguments)
 
     monkeypatch.setattr("ledger.driver.FreshIds", counting)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _no_garbage_outlives_its_file() -> Iterator[None]:
+    """Keep each collection short, and report an unclosed resource in the file that left it."""
+    yield
+    gc.collect()
+    gc.freeze()
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare each worker of `make test` the import of files that have no test for it."""
+    if config.option.markexpr == QUICK and collection_path.match("test_*.py"):
+        return bool(NOT_QUICK.search(collection_path.read_text())) or None
+    return None
 
 
 @pytest.hookimpl(wrapper=True)

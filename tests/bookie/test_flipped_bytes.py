@@ -24,6 +24,8 @@ from serverlib.runtime.tcp import TcpNetwork
 from tests.bookie.harness import request
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ENTRIES = 20
 SETTINGS = {
     "repair.check_interval_s": 0.03,

@@ -23,6 +23,8 @@ from tests.broker.world import Publisher, Subscriber, position_of, settle, world
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 HISTORY = 20
 LIMITS = BrokerLimits(state_snapshot_records=8, remembered_batches=2, checkpoint_entries=10)
 

@@ -24,6 +24,8 @@ from tests.broker.world import TOPIC, Publisher, world
 from tests.memory_objects import MemoryObjects, flipped
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made", "target"]
 
 
@@ -96,7 +98,7 @@ async def test_faults_of_the_store_and_the_bookies_are_retried(store, target, mo
     assert await backlog(await target.broker()) == PAYLOADS
 
 
-@pytest.mark.parametrize("stride", [9, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("stride", [9, 1])
 async def test_a_restore_that_is_stopped_after_any_write_can_be_continued(store, stride):
     for last in range(1, 1_000, stride):
         async with world() as copy:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+import pytest
 import yaml
 
 from tests.deploy.dashboards import dashboard_queries
+
+pytestmark = pytest.mark.extended
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 RULES = yaml.safe_load((REPOSITORY / "deploy/prometheus/alerts.yml").read_text())["groups"]

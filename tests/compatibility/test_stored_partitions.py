@@ -16,7 +16,7 @@ from tests.compatibility.write_folder import ASSEMBLY, AWAY, GROWN, PARTS, send_
 from tests.compatibility.write_sites import backlog, site
 from tests.support.waiting import eventually
 
-pytestmark = SINCE_0_2
+pytestmark = [pytest.mark.extended, SINCE_0_2]
 
 
 @pytest.fixture
@@ -64,7 +64,6 @@ async def test_a_consumer_that_was_away_while_its_topic_grew_gets_everything(cli
     assert await consumed(client, GROWN, "away", 30, **AWAY) == [*range(0, 60, 2)]
 
 
-@pytest.mark.extended
 async def test_old_subscriptions_cover_partitions_that_are_added_now(client: Client):
     await client.admin.topics.grow(PARTS, 6)
     await send_numbers(client, PARTS, range(30, 60))

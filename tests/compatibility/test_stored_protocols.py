@@ -32,7 +32,7 @@ from tests.compatibility.write_protocols import (
 )
 from tests.support.waiting import eventually
 
-pytestmark = SINCE_0_3
+pytestmark = [pytest.mark.extended, SINCE_0_3]
 TABLE = {"a": b"a2", "c": b"c1", "d": b"d2"}
 COMPACTED = ("on-request", "by-policy", "compact", "compact-delete")
 

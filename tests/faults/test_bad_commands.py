@@ -14,6 +14,8 @@ import pytest
 from magnetar.cli.app import main
 from serverlib.runtime.file_disk import FileDisk
 
+pytestmark = pytest.mark.extended
+
 LIMIT_S = 60
 NOBODY = "served://127.0.0.1:1"
 
@@ -85,7 +87,6 @@ def start_in_vain(data: Path, capsys: pytest.CaptureFixture[str]) -> str:
     return capsys.readouterr().err.strip().splitlines()[-1]
 
 
-@pytest.mark.extended
 def test_a_data_folder_of_another_is_refused_and_left_alone(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -104,7 +105,6 @@ def test_a_data_folder_of_another_is_refused_and_left_alone(
     assert cookie.read_text() == "rubbish"
 
 
-@pytest.mark.extended
 def test_a_broker_whose_port_is_taken_says_so_and_ends(tmp_path: Path, taken_port: int) -> None:
     command = [
         sys.executable,

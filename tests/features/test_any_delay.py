@@ -13,6 +13,8 @@ from magnetar.runtime.clock import SystemClock
 from tests.features.cluster import FeatureCluster, client_of
 from tests.support.cluster import ClusterOnDisk
 
+pytestmark = pytest.mark.extended
+
 YEAR_MS = 365 * 24 * 3_600_000
 QUIET_MS = 500
 

@@ -10,6 +10,8 @@ from magnetar import ConsumerType, InitialPosition, ScheduledId, ScheduleOutcome
 from magnetar.errors import OperationTimeout
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
+pytestmark = pytest.mark.extended
+
 MESSAGES = 50
 
 
@@ -17,7 +19,6 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", list(ConsumerType))
 async def test_every_type_of_subscription_gets_them_when_due(
     cluster: FeatureCluster, topic: str, kind: ConsumerType

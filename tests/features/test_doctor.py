@@ -20,6 +20,8 @@ from tests.support.cluster import BOOKIES, ClusterOnDisk
 from tests.support.command_line import parse
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "orders"
 FAULTS = []
 
@@ -250,7 +252,6 @@ async def retention(site):
     await site.publish()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(("seed", "first_line", "fixed_by_command"), FAULTS)
 async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_command):
     url = site.cluster.service_url
@@ -268,7 +269,6 @@ async def test_the_first_line_names_the_cause(site, seed, first_line, fixed_by_c
         await eventually(output, "")
 
 
-@pytest.mark.extended
 async def test_the_first_line_names_the_peer_that_is_not_reached():
     async with clusters("east", "west") as (east, west):
         await east.publish("first")
@@ -291,7 +291,6 @@ async def test_a_topic_whose_owner_died_is_named_as_not_checked(site):
     await eventually(commands, [f"magnetar doctor {TOPIC}"])
 
 
-@pytest.mark.extended
 async def test_a_topic_that_cannot_be_loaded_is_reported_without_being_named(site):
     await site.client.admin.subscriptions.create(TOPIC, "billing")
     await site.publish()
@@ -321,7 +320,6 @@ async def test_a_busy_topic_does_not_hide_a_stuck_one(site, monkeypatch):
     await eventually(codes)
 
 
-@pytest.mark.extended
 async def test_the_suggested_dead_letter_policy_cures_and_keeps_the_other_entries(site):
     url = site.cluster.service_url
     await site.set(dead_letter_policies="audit:2")

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 
+import pytest
+
 from magnetar import InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
+
+pytestmark = pytest.mark.extended
 
 PARTITIONS, KEYS, EACH = 5, 40, 50
 # What the tests of Pulsar's clients hold equal, modulo 5.

@@ -11,6 +11,8 @@ from magnetar import Consumer, InitialPosition
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 
 
@@ -49,7 +51,6 @@ async def test_a_list_and_a_pattern_into_one_consumer_and_one_topic_to_many(
             assert await _take(one, 500) == {names[0]: contents}
 
 
-@pytest.mark.extended
 async def test_a_new_topic_that_matches_is_consumed_before_the_next_periodic_listing(
     cluster: FeatureCluster, topic: str
 ) -> None:
@@ -62,7 +63,6 @@ async def test_a_new_topic_that_matches_is_consumed_before_the_next_periodic_lis
                 assert (await consumer.receive(wait_ms)).data == b"%d" % number
 
 
-@pytest.mark.extended
 async def test_deleted_topics_are_dropped_and_do_not_come_back_by_themselves(
     cluster: FeatureCluster, topic: str
 ) -> None:

@@ -13,6 +13,8 @@ from tests.features.cluster import FeatureCluster, client_of, kill_owner
 from tests.features.raw_consumer import raw_consumer
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 MESSAGES = 600
 OVERLAPPING, ACKNOWLEDGED = 10, 4
 
@@ -31,7 +33,6 @@ async def test_a_second_exclusive_consumer_is_refused(cluster: FeatureCluster, t
             await client.subscribe(topic, "s")
 
 
-@pytest.mark.extended
 async def test_of_failover_consumers_one_is_active_and_the_next_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:

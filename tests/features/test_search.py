@@ -14,6 +14,8 @@ from magnetar.errors import InvalidArgument, TopicNotFound
 from tests.features.cluster import client_of, kill_owner
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 KEYS = (None, "a", "ab", "é", "")
 WORDS = ("tripod", "pod", "étoile", "a", "")
 NOT_JSON = (b"", b"\xff\xfe tripod", b'{"order": ', b"pod")
@@ -71,7 +73,6 @@ def matches(data, properties, keys, key, contains, where) -> bool:
     )
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(12))
 async def test_a_search_equals_a_reader_of_every_message(cluster, topic, seed):
     chance = random.Random(seed)

@@ -8,6 +8,8 @@ from magnetar import InitialPosition
 from magnetar.errors import InvalidArgument
 from tests.features.cluster import FeatureCluster, client_of
 
+pytestmark = pytest.mark.extended
+
 ORDERS = [
     {"region": "eu", "price": "120", "kind": "book"},
     {"region": "us", "price": "80", "kind": "film"},

@@ -12,6 +12,8 @@ from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.features.cluster import client_of, kill_owner
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def states(client, topic, message_id) -> dict:
     trace = await client.admin.messages.trace(topic, message_id)
@@ -20,7 +22,6 @@ async def states(client, topic, message_id) -> dict:
     }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_each_subscription_reports_its_own_state(cluster, topic, partitions):
     async with client_of(cluster) as client:

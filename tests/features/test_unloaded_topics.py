@@ -14,6 +14,8 @@ from tests.features.cluster import client_of
 from tests.support.cluster import ClusterOnDisk
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "persistent://public/default/orders"
 UNATTENDED = "magnetar_topic_backlog_without_consumers_messages"
 
@@ -114,7 +116,6 @@ async def test_the_figures_follow_a_topic_that_is_loaded_consumed_and_created_ag
         await eventually(lambda: metric(cluster, UNATTENDED), 1)
 
 
-@pytest.mark.extended
 async def test_the_backlog_of_a_killed_owners_topic_returns_with_the_next_scan(cluster):
     async with client_of(cluster) as client:
         await leave_backlog(cluster, client, 7)

@@ -7,6 +7,8 @@ import pytest
 from tests.broker.protocols.pulsar.cluster import new_topic, running_cluster
 from tests.interop.families import FAMILIES, Amqp, Kafka, Mqtt, Record, RocketMq
 
+pytestmark = pytest.mark.extended
+
 RECORDS = [
     Record(b"", "", {}, 0),
     Record(bytes(range(256)), "clé", {"größe": "大", "empty": ""}, 1),

@@ -19,6 +19,8 @@ from tests.ledger.cluster import LIMITS, Results, append, cluster, read_all
 from tests.ledger.repairing import SkippingClock, entries_on, repair_parts, take_down
 from tests.ledger.scripted_bookie import K1, LEDGER, ScriptedBookie, client
 
+pytestmark = pytest.mark.extended
+
 WIDE = Quorums(6, 3, 2)
 SIZES = {
     "small": [50] * 3_000,

@@ -21,6 +21,8 @@ from tests.manual.conftest import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("kind", ConsumerType)
 async def test_exactly_the_unacknowledged_messages_come_again(

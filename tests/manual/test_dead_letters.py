@@ -17,6 +17,8 @@ from tests.manual.conftest import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 DEAD = "public/failures/dead"
 
 
@@ -57,7 +59,6 @@ async def test_a_message_stays_until_its_copy_is_stored_and_is_copied_once(
     assert by_key(numbers(await stored(client, DEAD))) == by_key(range(30))
 
 
-@pytest.mark.extended
 async def test_a_redrive_that_is_repeated_moves_each_message_once(
     server: Server, client: Client, target: None
 ):

@@ -11,6 +11,8 @@ from magnetar.errors import InvalidArgument
 from tests.manual.conftest import TOPIC, Server, numbers, publish, receive, until_backlog
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def by_subscribing(client):
     await (await client.subscribe(TOPIC, "s")).close()

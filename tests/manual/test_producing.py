@@ -24,6 +24,8 @@ from tests.manual.conftest import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def test_messages_on_their_way_are_stored_once_and_in_the_order_of_their_key(
     server: Server, client: Client
@@ -45,7 +47,6 @@ async def test_messages_on_their_way_are_stored_once_and_in_the_order_of_their_k
     assert len({(one.partition_key, one.message_id.partition) for one in found}) == 10
 
 
-@pytest.mark.extended
 async def test_an_exclusive_producer_keeps_every_partition(server: Server, client: Client):
     leader = await client.create_producer(TOPIC, access_mode=ProducerAccessMode.Exclusive)
     epoch = leader.topic_epoch
@@ -136,7 +137,6 @@ async def test_namespace_policies_partition_neither_ordered_nor_memory_topics(
         await admin.topics.create(f"{in_memory}2", partitions=2)
 
 
-@pytest.mark.extended
 async def test_publishing_goes_on_without_the_peer_and_each_message_arrives_once():
     async with clusters("east", "west") as (east, west):
         await east.client.admin.topics.create(REPLICATED, partitions=PARTITIONS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
@@ -13,6 +14,9 @@ from magnetar.cli.app import app
 Started = Callable[[], AbstractAsyncContextManager[str]]
 
 
+_commands = functools.cache(typer.main.get_command)
+
+
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Started]:
     """Runs a server's command up to where its process would begin."""
@@ -21,7 +25,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Started]:
     monkeypatch.setattr("server.process.run", made.append)
 
     def command(*arguments: str) -> Started:
-        typer.main.get_command(app).main([*arguments], standalone_mode=False)
+        _commands(app).main([*arguments], standalone_mode=False)
         return made.pop()
 
     return command

@@ -14,6 +14,8 @@ from magnetar.dead_letter import REDRIVE
 from tests.server.observed import standalone
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def scrape(http: aiohttp.ClientSession) -> dict[str, dict[str, float]]:
     """By name, and by the narrowest label that is not empty."""
@@ -56,7 +58,6 @@ async def test_a_namespace_sums_its_topics_also_after_one_is_unloaded(tmp_path: 
     assert found["magnetar_bookie_fsync_seconds_sum"][""] > 0
 
 
-@pytest.mark.extended
 async def test_series_are_bounded_and_still_add_up(tmp_path: Path) -> None:
     bounds = {"metrics.topics": 1, "metrics.namespaces": 1, "metrics.subscriptions": 1}
     async with standalone(tmp_path, bounds) as (client, http, _):

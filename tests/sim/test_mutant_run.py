@@ -11,6 +11,8 @@ import pytest
 from tests.sim import mutants, rare_mutants
 from tests.sim.mutant_catalog import Change, Mutant
 
+pytestmark = pytest.mark.extended
+
 NAMES = ("first", "second", "third")
 FAILING_SEEDS = {"first": 3, "second": 5, "third": 7}
 

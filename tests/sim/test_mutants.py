@@ -6,9 +6,13 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.sim import rare_mutants
 from tests.sim.mutant_catalog import CATALOG
 from tests.sim.mutants import ROOT, copy_tree, plant
+
+pytestmark = pytest.mark.extended
 
 
 def test_every_mutant_can_be_planted_into_a_copy(tmp_path: Path) -> None:

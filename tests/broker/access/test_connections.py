@@ -34,6 +34,8 @@ from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ALICE = "tenant:shop/alice"
 SECRETS = "persistent://bank/vault/secrets"
 
@@ -193,7 +195,6 @@ async def it(made):
             yield SimpleNamespace(far=far, near=near, root=root.admin, boss=boss.admin)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     "protocol, published, client_name, reason",
     [
@@ -255,7 +256,6 @@ async def test_a_relayed_stream_is_listed_once_and_closed_at_its_relay(it):
         assert "an administrator has closed" in await connected.ending()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("protocol", CLIENTS)
 async def test_deleting_a_user_ends_its_idle_connection_at_another_broker(it, protocol):
     async with CLIENTS[protocol](it.far) as connected:

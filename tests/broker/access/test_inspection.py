@@ -9,6 +9,8 @@ from magnetar.errors import Unauthorized
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, client, prepare
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def pages_of(searcher) -> list:
     return [page async for page in searcher.admin.messages.search(ORDERS, page_size=1)]

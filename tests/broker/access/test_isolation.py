@@ -14,6 +14,8 @@ from magnetar.errors import InvalidArgument, Unauthorized
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, bearer, client, get, prepare
 from tests.support.cluster import InProcessCluster
 
+pytestmark = pytest.mark.extended
+
 THEIRS = "persistent://other/sales/orders"
 FAILING = {
     "consumer_type": ConsumerType.Shared,

@@ -24,6 +24,8 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.support.waiting import eventually
 from tests.tenants.shop import ALICE, SALES, Shop
 
+pytestmark = pytest.mark.extended
+
 PASSWORD = "a long password"
 
 

@@ -11,6 +11,8 @@ from magnetar.admin.exchange_values import QueuePolicy
 from magnetar.errors import Unauthorized
 from tests.broker.access.guarded import access, client, prepare
 
+pytestmark = pytest.mark.extended
+
 SALES = "shop/sales"
 CAP = QueuePolicy("cap", ".*", {"max-length": 10}, is_operator=True)
 

@@ -31,6 +31,8 @@ from tests.broker.tls_clients import topic_of
 from tests.certificates import Authority
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 NAMESPACE = "public/default"
 LONG = BrokerLimits(exclusive_return_s=600)
 _numbers = count()
@@ -298,7 +300,6 @@ async def test_a_producer_keeps_its_place_over_its_reconnect(start, relayed, mod
     await (await standby).send(b"2")
 
 
-@pytest.mark.extended
 async def test_a_producer_that_stays_away_loses_its_place(start):
     it = await start(renews=False, limits=BrokerLimits(exclusive_return_s=1))
     leader = await it.app.create_producer(it.topic, access_mode=ProducerAccessMode.Exclusive)

@@ -22,6 +22,8 @@ from tests.broker.protocols.amqp import raw as amqp
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 WAIT_S = 30
 
 
@@ -265,7 +267,6 @@ async def test_transactions_of_the_sdk_end_at_the_storage_limit(it):
             consumer.acknowledge(message, transaction=transaction)
 
 
-@pytest.mark.extended
 async def test_kafkas_transactions_and_commits_work_at_the_storage_limit(it):
     settings = kafka_settings(it)
     producers = [confluent_kafka.Producer(settings | {"transactional.id": x}) for x in "ab"]

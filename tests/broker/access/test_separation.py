@@ -22,6 +22,8 @@ from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, cli
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SALES = "shop/sales"
 
 
@@ -142,7 +144,6 @@ async def both(monkeypatch):
         yield found
 
 
-@pytest.mark.extended
 async def test_a_replication_role_is_enough_to_replicate_and_fail_over(both) -> None:
     async def waiting() -> str:
         return (await east.admin.clusters.failover(SALES, "west")).waiting

@@ -14,6 +14,8 @@ from tenants.topic_settings import delete_topic_settings
 from tests.broker.access.guarded import ORDERS, WAIT_MS, access, client, prepare
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SALES = "shop/sales"
 TICKS = f"non-persistent://{SALES}/ticks"
 

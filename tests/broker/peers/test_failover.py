@@ -20,6 +20,8 @@ from tests.broker.peers.sites import sites, stored
 from tests.broker.service.gateway.world import Caller, refused
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def first_status(asked, target: str):
     """That of the call which completes the failover, and what the calls before it waited for."""
@@ -33,7 +35,6 @@ async def first_status(asked, target: str):
     return found[-1], [one.waiting for one in found[:-1]]
 
 
-@pytest.mark.extended
 async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
     async with (
         sites("east", "west") as (east, west),
@@ -60,7 +61,6 @@ async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
         assert await stored(east.client, "t") == await stored(west.client, "t") == sent
 
 
-@pytest.mark.extended
 async def test_in_a_ring_the_target_waits_for_what_is_two_sites_away():
     async with sites("east", "north", "west") as (east, _, west):
         await east.admin.topics.create("t", partitions=2)
@@ -72,7 +72,6 @@ async def test_in_a_ring_the_target_waits_for_what_is_two_sites_away():
         assert (await west.admin.topics.stats("t")).messages == 50
 
 
-@pytest.mark.extended
 async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
     async with sites("east", "west") as (east, west):
         await replicate(east)
@@ -90,7 +89,6 @@ async def test_a_standby_refuses_producers_but_writes_its_dead_letters():
         assert (await dead.receive(20_000)).data == b"poison"
 
 
-@pytest.mark.extended
 async def test_the_gateway_follows_a_failover_and_loses_no_leased_message():
     async with (
         sites("east", "west") as (east, west),
@@ -121,7 +119,6 @@ async def test_a_planned_failover_that_cannot_end_stops_nobody():
         await (await east.client.create_producer("t")).send(b"still taken")
 
 
-@pytest.mark.extended
 async def test_a_busy_consumer_at_the_standby_does_not_hold_up_a_failover(monkeypatch):
     async with sites("east", "west") as (east, west):
         await replicate(east)
@@ -164,7 +161,6 @@ async def test_setting_the_active_cluster_ends_an_interrupted_failover():
         assert "failover_pending" not in policies
 
 
-@pytest.mark.extended
 async def test_a_planned_failover_says_what_could_not_cross():
     async with sites("east", "west") as (east, west):
         await (await east.client.create_producer("later")).send(b"x", deliver_after=3_600)
@@ -181,7 +177,6 @@ async def test_a_planned_failover_says_what_could_not_cross():
         assert dropped.endswith("/t in east: messages removed before west got them: 1")
 
 
-@pytest.mark.extended
 async def test_a_planned_failover_names_the_subscriptions_that_stay_behind():
     async with sites("east", "west") as (east, west):
         await replicate(east, replicate_subscriptions=False)
@@ -203,7 +198,6 @@ async def test_a_planned_failover_names_the_subscriptions_that_stay_behind():
         assert "'local' has a backlog of 1 messages, but only 0 in west" in gap
 
 
-@pytest.mark.extended
 async def test_a_planned_failover_names_a_backlog_that_the_target_dropped(capsys):
     async with sites("east", "west") as (east, west):
         await replicate(east)
@@ -226,7 +220,6 @@ async def test_a_planned_failover_names_a_backlog_that_the_target_dropped(capsys
         assert "'s' has a backlog of 2 messages, but only 1 in west" in capsys.readouterr().out
 
 
-@pytest.mark.extended
 async def test_a_healthy_failover_reports_no_broken_link_and_no_gap():
     async with sites("east", "west") as (east, west):
         await replicate(east)
@@ -241,7 +234,6 @@ async def test_a_healthy_failover_reports_no_broken_link_and_no_gap():
             assert not [one for one in waited if "not connected" in one or "cannot" in one]
 
 
-@pytest.mark.extended
 async def test_a_redrive_covers_every_site_of_the_url():
     async with sites("east", "west") as (east, west):
         await replicate(east)

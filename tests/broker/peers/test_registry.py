@@ -17,6 +17,8 @@ from magnetar.links.stream import LinkLost
 from tests.broker.peers.sites import sites
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 BOTH = {"replication_clusters": "east,west"}
 
 
@@ -114,7 +116,6 @@ async def test_statistics_point_to_a_registration_at_one_site_only():
         await eventually(is_explained)
 
 
-@pytest.mark.extended
 async def test_only_registered_addresses_are_contacted():
     async with sites("east", "west") as (east, west), west.machine.broker("other") as other:
         async with Client(f"magnetar://{other.address}") as client:

@@ -21,6 +21,8 @@ from tests.certificates import Authority, client_arguments
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ROOT, APP, PEER = (KEY.sign({"sub": role}) for role in ("root", "app", "peer"))
 
 
@@ -74,7 +76,6 @@ async def both(tmp_path, monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("token", [ROOT, PEER], ids=["superuser", "replication role"])
-@pytest.mark.extended
 async def test_messages_acknowledgements_and_grants_follow_a_failover(both, token):
     east, west = both
     for site, peer in permutations(both):

@@ -19,6 +19,8 @@ from tests.sim.kafka.share_member import ShareMember, acquired_in, partitions_in
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def store(monkeypatch):
@@ -123,7 +125,6 @@ async def test_a_cold_queue_takes_messages_and_is_not_empty(node, store, monkeyp
 
 
 @pytest.mark.parametrize("moves", [False, True])
-@pytest.mark.extended
 async def test_outcomes_that_need_the_store_hold_up_no_publish(node, store, monkeypatch, moves):
     monkeypatch.setattr("broker.features.queues.queue_session.RETRY_S", 0.002)
     async with amqp.connected(node.amqp_address) as raw:
@@ -144,7 +145,6 @@ async def test_outcomes_that_need_the_store_hold_up_no_publish(node, store, monk
         await eventually(lambda: queue.cursor.floor == 2)
 
 
-@pytest.mark.extended
 async def test_a_share_group_gets_its_warm_partition_first(node, store):
     async with kafka.connected(node.kafka_address) as raw:
         await raw.create("t", 2)
@@ -171,7 +171,6 @@ async def test_a_share_group_gets_its_warm_partition_first(node, store):
         assert await fetched(3) == BODIES[3:]
 
 
-@pytest.mark.extended
 async def test_the_sdk_is_served_beside_a_puller_that_waits(node, store):
     async with Client(f"magnetar://{node.address}") as client:
         await (await client.subscribe("t", "cold", consumer_type=ConsumerType.Shared)).close()

@@ -11,6 +11,8 @@ from tests.broker.protocols.rocketmq import raw as rocketmq
 from tests.support.cluster import BROKERS, COLLECTING_BOOKIE, ClusterOnDisk
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 BROKER = BROKERS[0]
 
 

@@ -28,6 +28,8 @@ from tests.broker.schemas.versions import EARLIEST, NEW, OLD, WAIT_MS, read
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SWAPPED = AvroSchema(None, record(other=("long", 0), id="long"))
 """Its payloads would decode without an error as those of `UNSWAPPED`, but wrongly."""
 UNSWAPPED = AvroSchema(None, record(id="long", other=("long", 0)))
@@ -212,7 +214,6 @@ async def test_clusters_that_number_schemas_differently_read_each_other():
             await eventually(lambda site=site: numbers(site.client, "t"), [0, 1])
 
 
-@pytest.mark.extended
 async def test_a_version_that_a_restore_lost_is_not_given_to_another_schema(tmp_path):
     async with ClusterOnDisk(tmp_path) as cluster:
         async with Client(cluster.service_url) as client:
@@ -283,7 +284,6 @@ async def test_pulsars_rest_paths(node, client):
         await client.create_producer("t", schema=StringSchema())
 
 
-@pytest.mark.extended
 def test_a_broker_starts_without_the_schema_libraries():
     program = (
         "import sys, broker.node, server.parts, broker.protocols.http.rest.routes;"

@@ -20,6 +20,8 @@ from magnetar.admin.inspection_values import Finding
 from magnetar.cli.app import app
 from tests.support.command_line import parse
 
+pytestmark = pytest.mark.extended
+
 HARMLESS = re.compile(
     r"magnetar ((admin \w+|dlq|backup) (list|get|stats|status|peek|effective|why-space|bindings"
     r"|roles|refused|unclaimed|create|grant|set-patterns|set-password|set-limits|drain|resume"
@@ -97,7 +99,6 @@ def lines_of_variable_commands() -> Iterator[str]:
         yield expiry_suspended(**scope).command
 
 
-@pytest.mark.extended
 def test_the_command_line_accepts_every_command_of_every_rule(monkeypatch) -> None:
     monkeypatch.setenv("MAGNETAR_METADATA", "zk://localhost:2181")
     lines = {line for path in RULES for line in lines_in(path)} | {*lines_of_variable_commands()}

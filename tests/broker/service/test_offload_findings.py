@@ -14,6 +14,8 @@ from tests.broker.tiers import ORDERS, Tiers, tiers
 from tests.memory_objects import MemoryObjects
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def findings(client, topic: str = "") -> dict[str, str]:
     found = await client.admin.diagnose(topic)
@@ -25,7 +27,6 @@ async def metric(world: Tiers, name: str) -> float:
     return float(re.findall(rf"^{name}(?:{{.*}})? (\S+)$", text, re.M)[-1])
 
 
-@pytest.mark.extended
 async def test_an_outage_is_blamed_neither_on_consumers_nor_on_bookies(tmp_path) -> None:
     async with tiers(tmp_path) as world:
         objects, admin = world.objects, world.boss.admin

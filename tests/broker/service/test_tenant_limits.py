@@ -20,6 +20,8 @@ from metadata.tenant_usage import BrokerUsage
 from tests.broker.service.gateway.world import Pair, pair, refused
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 KB = bytes(1_000)
 
 
@@ -71,7 +73,6 @@ async def test_limits_are_set_read_and_removed(two):
         await tenants.usage("bank")
 
 
-@pytest.mark.extended
 async def test_limits_over_rest_and_on_the_command_line(two):
     async def magnetar(*words: str) -> str:
         command = ["admin", "tenants", *words, "--url", f"magnetar://{two.near.node.address}"]
@@ -125,7 +126,6 @@ async def test_topics_partitions_and_queues_of_all_namespaces_count(two):
     assert (await two.admin.tenants.usage("shop")).topics == 5
 
 
-@pytest.mark.extended
 async def test_storage_counts_unloaded_topics_and_consuming_frees_it(two):
     near, far = await topic_at(two, "near"), await topic_at(two, "far", "shop/b")
     async with await two.client.create_producer(near) as filling:

@@ -15,6 +15,8 @@ from tests.broker.protocols.amqp import raw as amqp
 from tests.lifecycle.sites import ROOT_TOKEN, Site, client_options
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 WAIT_MS = 30_000
 FAR = 1 << 32
 
@@ -111,7 +113,6 @@ async def test_counts_omit_the_gap_also_after_a_crash(restored):
     assert await restored.admin.topics.truncate("t") == 4
 
 
-@pytest.mark.extended
 async def test_the_ledger_before_the_gap_is_deleted_once_it_is_consumed(restored):
     assert await restored.consume(2) == ["a1", "b1"]
     assert await restored.backlog() == 0

@@ -13,6 +13,8 @@ from magnetar.cli.app import app
 from magnetar.errors import InvalidArgument
 from magnetar.sync import Client
 
+pytestmark = pytest.mark.extended
+
 
 def filled(url, count, partitions=0, **producer_options):
     with Client(url) as client:

@@ -24,6 +24,8 @@ from tests.client.cli.terminal import terminal
 from tests.support.cluster import ClusterOnDisk, InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["terminal"]
 
 EVERYTHING = """\
@@ -111,7 +113,7 @@ async def site() -> AsyncIterator[Site]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("count", [3, pytest.param(1_000, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("count", [3, 1_000])
 async def test_an_export_recreates_its_cluster(site: Site, count: int) -> None:
     kinds = ["partitions: 3", "subscriptions: [s]", "policies:\n              message_ttl_ms: 1m"]
     file = EVERYTHING + "".join(

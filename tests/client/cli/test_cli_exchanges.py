@@ -12,6 +12,8 @@ from magnetar.cli.app import app
 from magnetar.cli.parsing.definitions_file import read_document
 from tests.client.cli.admin_shell import Shell, shell
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shell"]
 
 

@@ -26,6 +26,8 @@ from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.sync import Client
 
+pytestmark = pytest.mark.extended
+
 TIMEOUT_MS = 5_000
 
 
@@ -159,7 +161,6 @@ def test_reading_begins_anywhere(shell: Shell, url: str) -> None:
     assert shell.lines("read", "orders", "--at", "latest") == []
 
 
-@pytest.mark.extended
 def test_all_partitions_are_read_or_one(shell: Shell, url: str) -> None:
     shell.lines("admin", "topics", "create", "shop", "--partitions", "3")
     texts = [str(number).encode() for number in range(9)]
@@ -190,7 +191,6 @@ def test_a_topic_that_is_not_there_is_not_made_by_reading(
     assert shell.lines("admin", "topics", "list") == []
 
 
-@pytest.mark.extended
 def test_what_comes_is_followed(shell: Shell, url: str) -> None:
     publish(url, "orders", b"there")
     with subprocess.Popen(
@@ -312,7 +312,6 @@ def test_messages_in_yaml_are_one_document_each(shell: Shell) -> None:
     assert documents == shell.json("read", "t")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("command", [["consume", "-s", "s"], ["pull", "-s", "s"], ["read"]])
 def test_raw_output_is_exactly_the_payloads(shell: Shell, url: str, command: list[str]):
     topic = f"raw-{command[0]}"

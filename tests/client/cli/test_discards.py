@@ -25,6 +25,8 @@ from tests.client.cli.terminal import terminal
 from tests.client.one_message import send_one
 from tests.support.cluster import InProcessCluster
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shell", "terminal"]
 
 FUTURE = "2999-01-01T00:00"
@@ -154,7 +156,6 @@ def test_a_preview_takes_one_change(orders):
         orders.admin.subscriptions.preview_discard("orders", "billing", skip=1, older_than_ms=1)
 
 
-@pytest.mark.extended
 async def test_a_preview_adds_the_partitions_of_all_brokers():
     def preview(url):
         with Client(url) as client:

@@ -19,6 +19,8 @@ from tests.client.cli.admin_shell import shell
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shell"]
 
 

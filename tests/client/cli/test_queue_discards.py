@@ -13,6 +13,8 @@ from tests.client.cli.admin_shell import shell
 from tests.client.cli.terminal import terminal
 from tests.client.one_message import send_one
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["shell", "terminal"]
 
 

@@ -10,6 +10,8 @@ from magnetar import Client, ConsumerType, DeadLetterPolicy
 from tests.client.resizing.keyed import WAIT_MS, running_cluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 KEYS = ["a", None, "b", "a", None, "c", "b", "a"]
 NUMBERS = list(range(len(KEYS)))
 ONE_AT_A_TIME = [ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.Broadcast]

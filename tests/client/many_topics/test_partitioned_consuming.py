@@ -28,6 +28,8 @@ from tests.broker.world import settle
 from tests.client.partitioned import TIMEOUT_MS, Place, data, place, received
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ORDERS = TopicName.parse("orders")
 EARLIEST = InitialPosition.Earliest
 
@@ -245,7 +247,6 @@ async def test_members_with_another_filter_are_refused(here: Place) -> None:
         await here.client.subscribe("orders", "other", filter="price >")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("size", [None, 8])
 async def test_one_budget_is_fetched_ahead(here: Place, size: int | None) -> None:
     async with await here.client.create_producer("orders") as producer:

@@ -28,6 +28,8 @@ from tests.broker.cluster.catalog.site import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 def slow_watch(monkeypatch):

@@ -14,6 +14,8 @@ from magnetar.errors import InvalidArgument
 from tests.lifecycle.sites import Site, client_options
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 WAIT_MS = 30_000
 
 

@@ -36,6 +36,8 @@ from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 from tests.tenants.shop import SALES
 
+pytestmark = pytest.mark.extended
+
 POLICY = "auto_resize_partitions"
 AT_ONCE = BalanceLimits(
     interval_s=3_600, grow_delay_s=0, shrink_delay_s=0, min_load=0, settle_s=0.1, call_timeout_s=30

@@ -19,6 +19,8 @@ from tests.client.resizing.keyed import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ORDERED = (ConsumerType.Exclusive, ConsumerType.Failover, ConsumerType.KeyShared)
 
 
@@ -33,7 +35,6 @@ async def backlog_of_resizes(cluster, *sizes: int, subscriptions=("s",)):
     return traffic
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", ORDERED)
 async def test_an_offline_subscription_gets_its_backlog_in_key_order(cluster, kind):
     traffic = await backlog_of_resizes(cluster, 2, 5, 1, 3)
@@ -46,7 +47,6 @@ async def test_an_offline_subscription_gets_its_backlog_in_key_order(cluster, ki
     assert {one.message_id.partition for one in messages[200:300]} == {0}
 
 
-@pytest.mark.extended
 async def test_later_messages_wait_for_the_last_earlier_acknowledgement_and_stats_say_so(cluster):
     await backlog_of_resizes(cluster, 2, 3, subscriptions=("s", "other"))
     consumer = await cluster.client.subscribe(TOPIC, "s", consumer_type=ConsumerType.KeyShared)
@@ -87,7 +87,6 @@ async def test_a_subscription_of_one_partition_does_not_wait_for_the_others(clus
     assert numbers >= {*range(100, 200)}
 
 
-@pytest.mark.extended
 async def test_connected_consumers_and_readers_follow_resizes_under_load(cluster):
     await cluster.create(1)
     await cluster.client.admin.policies.set({"retention_minutes": -1}, topic=TOPIC)
@@ -123,7 +122,6 @@ async def test_connected_consumers_and_readers_follow_resizes_under_load(cluster
     assert traffic.producer.acknowledged_messages == len(traffic.tickets)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("by", ["consumer", "admin"])
 async def test_a_seek_back_replays_in_key_order(cluster, by):
     traffic = await backlog_of_resizes(cluster, 1, 6, 2)
@@ -204,7 +202,6 @@ async def test_a_passed_mark_stays_passed_for_the_next_owner(cluster):
     await consumed(await cluster.client.subscribe(TOPIC, "s"), 5)
 
 
-@pytest.mark.extended
 async def test_a_reader_keeps_key_order_through_reconnects_seeks_and_restarts(cluster):
     traffic = await backlog_of_resizes(cluster, 4, 1, 3, 2)
     reader = await cluster.client.create_reader(TOPIC, receiver_queue_size=20)

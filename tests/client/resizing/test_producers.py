@@ -12,6 +12,8 @@ from magnetar.murmur3 import murmur3_32
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed, partition
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def resize_unnoticed(cluster, producer, partitions: int) -> None:
     """Resize the topic, and let the producer find out only when a batch is refused."""
@@ -42,7 +44,6 @@ async def test_a_moved_message_keeps_all_its_fields(cluster):
     assert listed.scheduled_id == await delayed
 
 
-@pytest.mark.extended
 async def test_resent_batches_are_stored_once_when_owners_change_during_resizes(cluster):
     await cluster.create(3, "s")
     traffic = await cluster.traffic()
@@ -55,7 +56,6 @@ async def test_resent_batches_are_stored_once_when_owners_change_during_resizes(
     assert (await cluster.topics.stats(TOPIC)).messages <= len(traffic.tickets)
 
 
-@pytest.mark.extended
 async def test_send_many_with_a_small_queue_keeps_its_key_in_order(cluster):
     await cluster.create(2, "s")
     producer = await cluster.client.create_producer(TOPIC, max_pending_bytes=2_000)
@@ -127,7 +127,6 @@ async def test_a_producer_that_waited_for_access_takes_over_after_a_shrink(clust
     await (await second).send()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("options", [{"initial_sequence_id": -1}, {}])
 async def test_a_producer_with_sequence_ids_keeps_its_partitions(cluster, options):
     await cluster.create(3, "s")

@@ -12,6 +12,8 @@ from magnetar.errors import (
 )
 from tests.client.resizing.keyed import TOPIC, partition
 
+pytestmark = pytest.mark.extended
+
 
 async def refused(cluster, error, text: str, partitions: int, topic: str = TOPIC) -> None:
     before = await cluster.topics.get(TOPIC)

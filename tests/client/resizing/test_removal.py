@@ -23,6 +23,8 @@ from tests.client.resizing.keyed import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def reason(cluster, number: int) -> str:
     return (await cluster.topics.stats(partition(number))).draining
@@ -86,7 +88,6 @@ async def test_an_empty_partition_stays_for_producers_that_may_still_resend():
         assert "partition_removal_delay_s" in await reason(cluster, 1)
 
 
-@pytest.mark.extended
 async def test_delayed_messages_keep_their_partition_and_their_ids(cluster):
     await cluster.create(4, "s")
     traffic = await cluster.traffic()

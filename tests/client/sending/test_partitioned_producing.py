@@ -35,6 +35,8 @@ from tests.broker.served import Served, served
 from tests.broker.world import world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ORDERS = TopicName.parse("orders")
 
 
@@ -100,7 +102,6 @@ async def test_the_hash_can_be_that_of_java(client: Client) -> None:
     assert message_id.partition == java_string_hash("key-7") % 8
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("many", [False, True])
 async def test_messages_without_a_key_fill_all_partitions_alike(client: Client, many: bool) -> None:
     producer = await partitioned(client)

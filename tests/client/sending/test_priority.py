@@ -13,6 +13,8 @@ from tests.broker.topic.replication.clusters import clusters
 from tests.client.resizing.keyed import WAIT_MS, running_cluster
 from tests.client.transactions.conftest import received
 
+pytestmark = pytest.mark.extended
+
 SHARED = {"consumer_type": ConsumerType.Shared, "initial_position": InitialPosition.Earliest}
 
 

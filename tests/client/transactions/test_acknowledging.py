@@ -12,6 +12,8 @@ from magnetar.errors import InvalidArgument, TransactionAborted, TransactionConf
 from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, delivered, fill, received
 
+pytestmark = pytest.mark.extended
+
 PAYLOADS = [b"a", b"b", b"c", b"d"]
 
 

@@ -10,6 +10,8 @@ from tests.client.resizing.keyed import WAIT_MS
 from tests.client.transactions.conftest import backlog, fill, received
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 PAYLOADS = [b"a", b"b", b"c", b"d", b"e", b"f"]
 
 
@@ -79,7 +81,6 @@ async def test_without_a_transaction_such_a_message_leaves_them_out(cluster):
     assert data_of([again, *await received(consumer, 4)]) == [b"a", b"a", b"d", b"e", b"f"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("how", ["unsent", "sent", "timeout"])
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 async def test_a_key_stays_in_order_in_a_partitioned_topic(cluster, kind, how):

@@ -21,6 +21,8 @@ from tests.client.transactions.conftest import backlog, delivered, fill
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def found_by_search(client, topic):
     pages = [page async for page in client.admin.messages.search(topic)]

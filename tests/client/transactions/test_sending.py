@@ -23,6 +23,8 @@ from magnetar.sending.producer import Producer
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, Traffic, consumed, running_cluster
 from tests.client.transactions.conftest import before_call, delivered
 
+pytestmark = pytest.mark.extended
+
 
 class Shouting(ProducerInterceptor):
     def before_send(self, topic, message):

@@ -31,6 +31,8 @@ from tests.sim.kafka import wire
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 NAMESPACE = "public/default"
 OFFSETS = "__consumer_offsets"
 USERS = {"__consumer_offsets-16", "__exchange-rates", "__exchanges2", "__queue-1"}
@@ -105,7 +107,6 @@ async def test_lists_and_patterns_have_only_users_topics_unless_asked(node, sdk)
     assert {one for one in USERS | INTERNAL if "all" in await subscriptions(one)} == USERS
 
 
-@pytest.mark.extended
 async def test_kafka_reads_its_offsets_and_changes_no_internal_topic(node, sdk):
     async with kafka.connected(node.kafka_address) as raw:
         found = (await raw.call(cluster.MetadataRequest(None))).topics
@@ -204,7 +205,6 @@ async def test_coordinators_do_not_count_towards_the_limit_of_topics(node):
             (await client.create_producer("q")).send(b"one", transaction=transaction)
 
 
-@pytest.mark.extended
 async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     admin = sdk.admin
     await admin.namespaces.create("public/other")
@@ -234,7 +234,6 @@ async def test_a_namespace_is_deleted_with_its_internal_topics(sdk):
     assert not await listed(sdk, include_internal=True)
 
 
-@pytest.mark.extended
 async def test_a_namespace_keeps_a_coordinator_that_cannot_be_read_now(node, monkeypatch):
     async def unavailable(*_arguments, **_options):
         raise LedgerError("the bookies are down")
@@ -256,7 +255,6 @@ async def test_a_namespace_keeps_a_coordinator_that_cannot_be_read_now(node, mon
         await transaction.abort()
 
 
-@pytest.mark.extended
 async def test_a_namespace_with_internal_topics_fails_over():
     async with sites("east", "west") as (east, west):
         admin = east.client.admin

@@ -30,6 +30,8 @@ from tests.broker.cluster.catalog.site import (
 from tests.client.waiting import set_operation_timeout
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def take(consumer, count):
     found = [await consumer.receive(WAIT_MS) for _ in range(count)]
@@ -194,7 +196,6 @@ async def test_a_pattern_subscription_ends_with_its_namespace():
         assert not await here.stored(paths.pattern_subscriptions_of("public", "shop"))
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_dead_letters_go_back_to_a_topic_re_created_with_fewer_partitions(partitions):
     async with site(4) as here:
@@ -323,7 +324,6 @@ async def test_a_subscription_that_one_partition_refuses_is_created_in_none():
 # --- failures half way
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("call", ["clear_backlog", "skip", "expire", "seek", "truncate"])
 async def test_an_interrupted_call_is_finished_and_spares_later_messages(call, failing):
     async with site(2) as here:
@@ -419,7 +419,6 @@ async def _consumers(here):
     return sum(len(one.subscriptions[0].consumers) for one in stats.partitions or [stats])
 
 
-@pytest.mark.extended
 @both_kinds
 @pytest.mark.parametrize("other", [{"tags": "refund", **SHARED}, {"tags": "order"}])
 async def test_a_consumer_that_is_expected_back_keeps_its_subscription(
@@ -548,7 +547,6 @@ async def test_a_consumer_creates_or_changes_its_subscription_once_for_all_parti
             assert len(applied) == 6
 
 
-@pytest.mark.extended
 async def test_the_record_of_a_groups_deletion_names_each_member_once(failing):
     async with site(4) as here:
         for member in ("ann", "bob"):

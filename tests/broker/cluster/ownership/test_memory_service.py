@@ -18,6 +18,8 @@ from tests.broker.served import Served, served
 from tests.broker.world import World, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "non-persistent://public/default/ticks"
 
 
@@ -144,7 +146,6 @@ async def test_it_goes_on_at_the_next_broker_when_the_first_dies() -> None:
             await made.kill(owner.node)
 
 
-@pytest.mark.extended
 async def test_the_command_line_takes_the_full_name() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s")

@@ -20,6 +20,8 @@ from tests.broker.protocols.amqp.raw import Closed, connected
 from tests.certificates import Authority
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 
@@ -221,7 +223,6 @@ async def test_a_consumer_ends_with_its_permission(nodes):
             await worker.response()
 
 
-@pytest.mark.extended
 async def test_a_connection_ends_with_its_token_unless_that_is_renewed(nodes):
     ends_s = time.time() + 3
     async with as_role(nodes[0], "app", exp=ends_s) as renewed:

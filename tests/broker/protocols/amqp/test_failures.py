@@ -26,12 +26,13 @@ from tests.broker.protocols.amqp.sink import BODIES, Sink
 from tests.client.resizing.keyed import WAIT_MS
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["cluster", "raw", "short_leases"]
 
 HOW = pytest.mark.parametrize("how", ["abandon", "unload"])
 
 
-@pytest.mark.extended
 async def test_a_connection_survives_the_death_of_the_owner_and_the_coordinator(cluster, raw):
     await raw.exchange("x")
     await raw.bind("q", "x")
@@ -432,7 +433,6 @@ async def test_a_producers_key_does_not_route_its_dead_letter(cluster, raw):
     assert await raw.bodies() == [b"a"]
 
 
-@pytest.mark.extended
 async def test_a_deletion_that_has_begun_outlasts_a_refusal_of_the_owner(cluster, raw, monkeypatch):
     destroy, refusals = QueueAcceptor._destroy, [ResourceInUse("not now")]
 

@@ -13,7 +13,7 @@ from tests.broker.protocols.amqp.conftest import (
     publish,
 )
 
-pytestmark = ours
+pytestmark = [pytest.mark.extended, ours]
 
 
 @pytest.fixture(scope="module")

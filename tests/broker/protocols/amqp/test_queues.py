@@ -16,6 +16,8 @@ from tests.broker.protocols.amqp.conftest import (
     refused,
 )
 
+pytestmark = pytest.mark.extended
+
 BOTH = pytest.mark.parametrize("is_temporary", [False, True])
 
 

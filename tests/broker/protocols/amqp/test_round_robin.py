@@ -10,6 +10,8 @@ from tests.broker.protocols.amqp.conftest import (
     publish,
 )
 
+pytestmark = pytest.mark.extended
+
 
 class Workers:
     """Consumers on one connection, each with a channel of its own."""

@@ -15,6 +15,8 @@ from tests.broker.protocols.amqp.brokers import cluster, short_leases
 from tests.broker.protocols.amqp.raw import Closed
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["cluster", "short_leases"]
 
 SMALL = BrokerLimits(memory_bytes=1 << 20, memory_topic_bytes=400_000, memory_segment_bytes=50_000)
@@ -48,7 +50,6 @@ def queue_topic(node):
     return next(one for one in node.broker.registry.all() if one.memory)
 
 
-@pytest.mark.extended
 async def test_stalled_listeners_keep_their_messages_in_order_within_the_memory_limits(cluster):
     node = await cluster.add(limits=SMALL)
     listeners = [await listener(cluster, node) for _ in range(4)]

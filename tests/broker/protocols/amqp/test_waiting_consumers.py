@@ -6,6 +6,8 @@ import pytest
 
 from tests.broker.protocols.amqp.raw import connected
 
+pytestmark = pytest.mark.extended
+
 BODIES = [b"%d" % number for number in range(500)]
 LIMITS = {
     "time": {"message_ttl": 0},

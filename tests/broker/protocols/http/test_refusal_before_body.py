@@ -19,6 +19,8 @@ from serverlib.json_values import has_more_values
 from tests.broker.access.conftest import made
 from tests.broker.access.guarded import access, bearer, client
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 PARTS = {"tenant": "public", "namespace": "default", "vhost": "%2F", "domain": "persistent"}

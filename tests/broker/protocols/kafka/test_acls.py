@@ -21,6 +21,8 @@ from tests.broker.protocols.kafka.confluent_calls import acl, call, config
 from tests.broker.protocols.kafka.secured import SALES, grant, logged_in, node
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["node"]
 
 ALL = "ANY", None, "ANY", None, None, "ANY", "ANY"
@@ -70,7 +72,6 @@ async def test_acls_are_stored_as_given_and_found_by_every_kind_of_filter(node):
     assert len(await call(node, "boss", "describe_acls", everything)) == 2
 
 
-@pytest.mark.extended
 async def test_a_service_needs_only_the_rights_that_kafka_documents(node):
     rights = [
         *(

@@ -10,6 +10,8 @@ from magnetar.errors import MessageNotFound
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 WAIT_MS = 30_000
 ALL = [b"a", b"b", b"c", b"d", b"e"]

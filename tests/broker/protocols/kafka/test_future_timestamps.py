@@ -9,6 +9,8 @@ from tenants.timestamps import max_ahead_ms
 from tests.sim.kafka import wire
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 MINUTE_MS = 60_000
 PARTITION = "f-partition-0"
 MAX_AHEAD = "message.timestamp.after.max.ms"

@@ -11,6 +11,8 @@ from tests.broker.protocols.kafka.conftest import KAFKA
 from tests.broker.protocols.kafka.raw import connected
 from tests.sim.kafka import wire
 
+pytestmark = pytest.mark.extended
+
 MAX_BYTES = "max.message.bytes"
 TOPIC_RESOURCE = 2
 
@@ -22,7 +24,6 @@ async def reported_limit(raw) -> int:
     return int((await raw.call(request)).resources[0].configs[0].value)
 
 
-@pytest.mark.extended
 async def test_the_limit_is_reported_and_a_batch_of_that_size_is_stored(made):
     value = bytes(20 * MIB)
     async with made.broker("b1", **KAFKA) as node, connected(node.kafka_address) as raw:

@@ -10,6 +10,8 @@ from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ShareMember
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture(autouse=True)
 async def redriven(raw, sdk):

@@ -25,6 +25,8 @@ from tests.sim.kafka.share_member import ACCEPT, ShareMember
 from tests.support.cluster import COLLECTING_BOOKIE
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def cluster(tmp_path):
@@ -102,7 +104,6 @@ async def test_running_producers_go_on_but_commit_no_transaction_that_the_restor
         assert (await committed_values(raw))[0] == [b"a", b"0", b"b", b"5", b"6"]
 
 
-@pytest.mark.extended
 async def test_a_transaction_whose_coordinator_is_newer_than_the_backup_is_aborted(cluster):
     async with cluster.connected() as raw:
         await raw.create("t")
@@ -264,7 +265,6 @@ async def test_the_acknowledgements_of_a_lost_ledger_hide_no_new_message(cluster
         await deliver(b"b")
 
 
-@pytest.mark.extended
 async def test_an_operator_adopts_transactional_messages_only_by_agreeing_to_skip_them(cluster):
     backup = await cluster.backup()
     async with cluster.connected() as raw:

@@ -30,6 +30,8 @@ from tests.broker.protocols.kafka.secured import SALES, grant, logged_in, publis
 from tests.programs import needs
 from tests.sim.kafka.wire import batch
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["node", "users"]
 
 

@@ -20,6 +20,8 @@ from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.kafka.scram import APP, SECRET, accepts, log_in, node, users
 from tests.broker.protocols.kafka.secured import SALES, logged_in, password
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["node", "users"]
 
 SALT = b"a salt of the client"

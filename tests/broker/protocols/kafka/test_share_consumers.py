@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 
+import pytest
 from confluent_kafka import AcknowledgeType, ShareConsumer
 from confluent_kafka import admin as kafka
 
@@ -22,6 +23,8 @@ from tests.broker.protocols.kafka.sharing import (
 )
 from tests.sim.kafka.share_member import ACCEPT, ShareMember, partitions_in
 from tests.sim.kafka.wire import batch
+
+pytestmark = pytest.mark.extended
 
 __all__ = ["node"]
 

@@ -24,6 +24,8 @@ from tests.sim.kafka import wire
 from tests.sim.kafka.share_member import ACCEPT, ShareMember
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 DAY_MS = 86_400_000
 
 
@@ -163,7 +165,6 @@ async def test_a_group_continues_in_the_middle_of_a_batch_and_fails_back(sites):
     assert (await east.offset(), await east.unread()) == (7, "f")
 
 
-@pytest.mark.extended
 async def test_with_two_writers_a_group_continues_at_the_first_record_that_it_has_not_read(sites):
     east, west = sites
     await east.commit(0)
@@ -178,7 +179,6 @@ async def test_with_two_writers_a_group_continues_at_the_first_record_that_it_ha
         assert await west.unread() == expected
 
 
-@pytest.mark.extended
 async def test_after_a_lost_site_returns_the_group_gets_what_had_not_been_replicated(sites):
     east, west = sites
     await east.produce("ab")
@@ -197,7 +197,6 @@ async def test_after_a_lost_site_returns_the_group_gets_what_had_not_been_replic
     assert await east.unread() == ""
 
 
-@pytest.mark.extended
 async def test_a_partition_without_a_commit_is_read_from_its_start_at_the_other_site(sites):
     east, west = sites
     await east.produce("ab")
@@ -255,7 +254,6 @@ async def _maintained_offset(site: Site) -> int:
     return await site.offset()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("resetter", [0, 1])
 async def test_a_reset_at_either_site_applies_at_both_and_survives_restarts(sites, resetter):
     east, west = sites
@@ -308,7 +306,6 @@ async def test_a_translated_offset_that_returns_to_its_partition_does_not_undo_a
     assert await east.offset() == await west.offset() == 1
 
 
-@pytest.mark.extended
 async def test_a_reset_reaches_records_whose_origins_are_forgotten():
     limits = replace(LIMITS, replication=replace(LIMITS.replication, origin_runs=1))
     async with two_sites(limits=limits) as (east, west):
@@ -386,7 +383,6 @@ async def test_an_offset_is_in_range_where_the_records_are_deleted_and_stays_whe
     assert (await east.raw.fetch("t", await east.offset())).error == Code.OFFSET_OUT_OF_RANGE
 
 
-@pytest.mark.extended
 async def test_a_site_that_is_added_to_a_compacted_topic_gets_the_values_before_the_offset():
     policies = {"replication_clusters": "east", "max_ledger_entries": 1}
     async with (

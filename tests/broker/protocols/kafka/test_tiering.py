@@ -16,6 +16,8 @@ from tests.memory_objects import MemoryObjects
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 ON = {ENABLE: "true"}
 NAMES = ("offload_threshold_ms", "offload_threshold_bytes", "offload_deletion_lag_ms")
 LOCAL_MS, LOCAL_BYTES = "local.retention.ms", "local.retention.bytes"

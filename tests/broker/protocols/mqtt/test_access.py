@@ -20,6 +20,8 @@ from tests.broker.protocols.mqtt.logins import OWN, TOPIC, as_role
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Closed, Will, connected
 from tests.certificates import Authority
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 
@@ -125,7 +127,6 @@ async def test_a_lost_grant_ends_the_connection_and_keeps_the_session(node):
             assert await again.payloads() == [b"waiting"]
 
 
-@pytest.mark.extended
 async def test_an_expired_token_ends_the_connection(node):
     async with as_role(node, "app", claims={"exp": int(time.time()) + 3}) as app:
         assert await app.closed() == 0xA0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.feature import Mqtt
 from broker.features.mqtt.state.records import Retained
@@ -12,6 +14,8 @@ from tests.broker.protocols.mqtt.offline_sessions import NO_RETENTION, Fleet, of
 from tests.broker.protocols.mqtt.retaining import all_retained, filled
 from tests.broker.protocols.mqtt.system_figures import end_interval, figures_of
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.extended
 
 AS_PUBLISHED = 1 << 3
 

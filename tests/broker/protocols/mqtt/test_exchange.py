@@ -33,6 +33,8 @@ from tests.broker.protocols.mqtt.logins import OWN, as_role
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made", "short_leases", "worker"]
 
 

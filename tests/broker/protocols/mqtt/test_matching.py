@@ -14,6 +14,8 @@ from broker.settings import MqttLimits
 from magnetar.mqtt_filters import covers, filter_grant_topic, split_grant_topic
 from tests.broker.protocols.mqtt.topic_filters import FILTERS, TOPICS, matches
 
+pytestmark = pytest.mark.extended
+
 SEEDED = settings(derandomize=True, deadline=None, max_examples=200)
 
 
@@ -60,7 +62,6 @@ texts = st.text(
 )
 
 
-@pytest.mark.extended
 @SEEDED
 @given(
     texts,

@@ -10,6 +10,8 @@ from tests.broker.protocols.mqtt.offline_sessions import NO_RETENTION, TELEMETRY
 from tests.broker.protocols.mqtt.raw import PERSISTENT
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def fleet(empty_cluster, monkeypatch):

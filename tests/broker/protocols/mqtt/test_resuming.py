@@ -15,6 +15,8 @@ from tests.broker.protocols.mqtt.raw import PERSISTENT, Will, packet
 from tests.broker.protocols.mqtt.wills import WILLS, link, watching, wills_of, without_owner
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 def coordinator(cluster):
     return cluster.topic.features.get(Mqtt).coordinator
@@ -62,7 +64,6 @@ async def test_each_step_of_a_delivery_goes_on_and_is_not_repeated(cluster, how,
     assert await one.payloads(3) == [b"queued", b"last", b"end"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("topic_filter", ["a", "$share/g/a"])
 @pytest.mark.parametrize("qos", [0, 1, 2])
 async def test_a_planned_move_loses_and_repeats_nothing(cluster, qos, topic_filter):

@@ -32,13 +32,14 @@ from tests.broker.protocols.mqtt.retaining import (
 )
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def cluster(empty_cluster):
     return await filled(empty_cluster)
 
 
-@pytest.mark.extended
 async def test_runs_are_merged_counted_and_deleted_with_their_topic(cluster):
     publisher, wanted = await cluster.client(), dict.fromkeys(NAMES, b"old")
     for turn in range(8):
@@ -193,7 +194,6 @@ async def test_readers_share_a_bounded_number_of_steps_per_iteration(cluster, mo
     assert max(counts) <= 15
 
 
-@pytest.mark.extended
 async def test_each_exact_subscription_of_a_hub_costs_one_lookup(empty_cluster, monkeypatch):
     await empty_cluster.add()
     hub, names, lookups = await empty_cluster.client(), [f"e/{n}" for n in range(500)], []

@@ -12,6 +12,8 @@ from tests.broker.protocols.mqtt.conftest import TOPIC
 from tests.broker.protocols.mqtt.raw import Will, connected
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def both():
@@ -21,7 +23,6 @@ async def both():
         yield east, west
 
 
-@pytest.mark.extended
 async def test_a_retained_message_is_deleted_at_the_active_site_and_so_at_both(both):
     east, west = both
 
@@ -40,7 +41,6 @@ async def test_a_retained_message_is_deleted_at_the_active_site_and_so_at_both(b
     await eventually(lambda: retained(east), [])
 
 
-@pytest.mark.extended
 async def test_a_site_on_standby_publishes_no_will(both):
     east, _ = both
     async with connected(east.node.mqtt_address, "d", will=Will("state", b"offline")) as device:

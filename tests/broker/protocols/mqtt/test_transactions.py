@@ -9,6 +9,8 @@ from tests.broker.protocols.mqtt.offline_sessions import offline
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Will
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("how", ["crash", "snapshot"])
 async def test_devices_connect_publish_and_receive_behind_open_transactions(cluster, how):

@@ -10,6 +10,8 @@ from broker.protocols.pulsar.client import Client
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import RawClient, connected
 
+pytestmark = pytest.mark.extended
+
 BUSY_TOPIC = f"{TOPIC}-busy"
 BUSY_CONSUMER = 9
 BUSY_MESSAGES = 80

@@ -19,6 +19,8 @@ from tests.broker.protocols.pulsar.raw import RawClient, connected
 from tests.client.entry.pulsar_batches import batch, framed, single
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 LOW = (0, 32_767)
 HIGH = (32_768, 65_535)
 KEYS = [b"%d" % number for number in range(20)]

@@ -18,6 +18,8 @@ from magnetar.schema_info import SchemaInfo
 from tests.broker.protocols.pulsar.cluster import EARLIEST, WAIT_MS, received
 from tests.broker.schemas.samples import V0, V1, record
 
+pytestmark = pytest.mark.extended
+
 
 class Order(their.Record):
     id = their.Integer(required=True)

@@ -23,10 +23,11 @@ from tests.certificates import Authority
 from tests.identity_provider import AUDIENCE, IdentityProvider
 from tests.support.waiting import eventually_blocking
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 
-@pytest.mark.extended
 def test_the_python_client_renews_its_token_without_losing_its_producer(monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     issued = []
@@ -64,7 +65,6 @@ async def expect_refusal(node, method: str, secret: str) -> None:
         assert await refusal(login) is Code.AUTHENTICATION
 
 
-@pytest.mark.extended
 async def test_the_python_client_logs_in_with_a_password(made, tmp_path):
     users(tmp_path / "users", "set", "root", given="open: sesame\n")
     settings = access(users_file=str(tmp_path / "users"))
@@ -143,7 +143,6 @@ async def test_every_request_needs_its_permission(made):
             await app.next("close_producer")
 
 
-@pytest.mark.extended
 async def test_a_client_that_answers_the_challenge_keeps_its_producer(made):
     async with made.broker("b1", access=access(), pulsar_port=0) as node:
         await prepare(node)

@@ -13,6 +13,8 @@ from tests.broker.protocols.pulsar.raw import Refused, connected
 from tests.lifecycle.sites import ROOT_TOKEN, Site
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 LOGIN = {"auth_method": "token", "auth_data": ROOT_TOKEN.encode()}
 
 
@@ -62,7 +64,6 @@ async def test_an_id_from_before_a_restore_acknowledges_no_later_message(
     assert (await site.admin.subscriptions.stats("t", "s")).backlog_messages == 1
 
 
-@pytest.mark.extended
 async def test_a_message_is_replicated_to_the_clusters_that_it_names():
     async with sites("east", "west", "north", pulsar_port=0) as (east, west, north):
         await east.admin.policies.set(

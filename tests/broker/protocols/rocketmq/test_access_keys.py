@@ -36,6 +36,8 @@ from tests.broker.access.guarded import KEY, access, bearer, client, prepare
 from tests.broker.protocols.rocketmq.raw import Refused
 from tests.broker.protocols.rocketmq.signatures import MINE, signature, signing
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 OLD, NEW = "o" * 32, "n" * 32

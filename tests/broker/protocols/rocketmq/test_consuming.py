@@ -17,6 +17,8 @@ from tests.broker.protocols.rocketmq.conftest import QUICK, TOPIC, kill, limits
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Raw, Refused, bodies, connected
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 PUSH = {"auto_renew": True}
 
 
@@ -39,7 +41,6 @@ async def test_an_acknowledgement_holds_after_a_change_at_another_broker(raw, at
     assert bodies(await raw.take("t", 9)) == bodies(messages[:4] + messages[5:])
 
 
-@pytest.mark.extended
 async def test_a_message_is_dead_lettered_after_its_attempts(raw):
     sent = await raw.send("t", b"a")
 
@@ -106,7 +107,6 @@ async def test_a_handle_settles_nothing_in_a_topic_that_was_created_again(raw, s
         await raw.change(old, HOUR_MS)
 
 
-@pytest.mark.extended
 @limits(lease_s=0.6, client_timeout_s=60)
 async def test_a_push_consumers_lease_is_renewed_until_it_closes(nodes, raw, at_owner):
     await raw.send_all([raw.message("t", b"a"), raw.message("t", b"b")])
@@ -192,7 +192,6 @@ async def test_a_repeated_attempt_gets_the_messages_of_a_lost_response(raw):
     assert attempts(await raw.take("t", attempt_id="1", **PUSH)) == [1]
 
 
-@pytest.mark.extended
 async def test_a_long_poll_ends_before_its_deadline_or_with_a_message_of_any_partition(raw, sdk):
     await sdk.admin.topics.create("p", partitions=3)
     await raw.receive("p")
@@ -246,11 +245,8 @@ async def test_a_message_group_waits_for_its_leased_or_failed_message(nodes, raw
     assert bodies(await raw.take("t")) == [b"a2"]
 
 
-@pytest.mark.parametrize(
-    "seed", [1, *(pytest.param(x, marks=pytest.mark.extended) for x in (0, 2))]
-)
+@pytest.mark.parametrize("seed", [1, *(x for x in (0, 2))])
 @limits(max_attempts=1_000)
-@pytest.mark.extended
 async def test_message_groups_stay_in_order_through_failures_moves_and_growth(
     raw, at_owner, sdk, seed
 ):

@@ -20,6 +20,8 @@ from tests.broker.protocols.rocketmq.conftest import TOPIC
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, WAIT_S, Raw, Refused, bodies
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture(autouse=True)
 def short_return_delay(monkeypatch):
@@ -128,7 +130,6 @@ async def test_the_order_of_a_group_changes_while_it_consumes(
     assert (stats.max_deliveries, stats.dead_letter_topic[-5:]) == (5, "/mine")
 
 
-@pytest.mark.extended
 async def test_only_a_fifo_group_retries_in_its_push_consumers(raw, set_policy):
     async def settings_of(group: str) -> tuple[bool, int]:
         async with raw.telemetry(client_type=pb.PUSH_CONSUMER, group=group) as stream:
@@ -139,7 +140,6 @@ async def test_only_a_fifo_group_retries_in_its_push_consumers(raw, set_policy):
     assert [await settings_of(one) for one in "fng"] == [(True, 10), (False, 7_200), (False, 7_200)]
 
 
-@pytest.mark.extended
 async def test_a_new_group_starts_at_its_position_and_skips_nothing_later(
     nodes, raw, sdk, set_policy
 ):
@@ -165,7 +165,6 @@ async def test_a_new_group_starts_at_its_position_and_skips_nothing_later(
         assert (await sdk.admin.subscriptions.stats("p", group)).backlog_messages == 1
 
 
-@pytest.mark.extended
 async def test_a_running_consumer_skips_nothing_of_a_topic_that_is_created_again(
     raw, sdk, set_policy
 ):
@@ -180,7 +179,7 @@ async def test_a_running_consumer_skips_nothing_of_a_topic_that_is_created_again
 
 @pytest.mark.parametrize(
     ("partitions", "system"),
-    [pytest.param(0, {"message_group": "k"}, marks=pytest.mark.extended), (2, {})],
+    [(0, {"message_group": "k"}), (2, {})],
 )
 async def test_each_consumer_gets_what_its_own_filter_matches(
     raw, at_owner, sdk, partitions, system
@@ -207,7 +206,6 @@ async def test_each_consumer_gets_what_its_own_filter_matches(
     assert not (await sdk.admin.subscriptions.stats("p", "g")).backlog_messages
 
 
-@pytest.mark.extended
 async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
     nodes, raw, at_owner, sdk, monkeypatch
 ):
@@ -237,7 +235,6 @@ async def test_a_waiting_consumer_does_not_keep_taking_the_message_of_another(
         await asyncio.gather(*others, return_exceptions=True)
 
 
-@pytest.mark.extended
 async def test_a_consumer_gets_a_message_that_another_was_offered_just_before(
     raw, at_owner, monkeypatch
 ):
@@ -250,7 +247,6 @@ async def test_a_consumer_gets_a_message_that_another_was_offered_just_before(
     assert bodies(await raw.receive("t", tags="o", wait_ms=5_000)) == [b"o1"]
 
 
-@pytest.mark.extended
 async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     nodes, raw, at_owner, sdk
 ):
@@ -270,9 +266,7 @@ async def test_the_last_filter_remains_and_ends_the_wait_of_the_others_messages(
     assert (stats.tags, stats.backlog_messages) == ("n", 1)
 
 
-@pytest.mark.parametrize(
-    "moves", [True, pytest.param(False, marks=pytest.mark.extended)], ids=["move", "order"]
-)
+@pytest.mark.parametrize("moves", [True, False], ids=["move", "order"])
 async def test_nothing_is_skipped_until_disconnected_consumers_are_back(
     raw, at_owner, sdk, set_policy, moves
 ):
@@ -289,7 +283,7 @@ async def test_nothing_is_skipped_until_disconnected_consumers_are_back(
     "event",
     [
         "resize",
-        *(pytest.param(one, marks=pytest.mark.extended) for one in ("none", "idle", "move")),
+        *(one for one in ("none", "idle", "move")),
     ],
 )
 async def test_a_consumer_that_is_busy_with_one_partition_counts_in_all(
@@ -314,7 +308,6 @@ async def test_a_consumer_that_is_busy_with_one_partition_counts_in_all(
     assert bodies(await Raw(raw.channel).receive("p", tags="b || n", wait_ms=5_000)) == [b"n1"]
 
 
-@pytest.mark.extended
 async def test_a_filter_stops_counting_once_it_has_left_all_partitions(
     nodes, raw, at_owner, sdk, monkeypatch
 ):
@@ -333,7 +326,6 @@ async def test_a_filter_stops_counting_once_it_has_left_all_partitions(
     assert (stats.tags, stats.backlog_messages) == ("n", 0)
 
 
-@pytest.mark.extended
 async def test_a_group_with_one_filter_reports_it_once(raw, at_owner, sdk, monkeypatch):
     monkeypatch.setattr(group_members, "REPORT_INTERVAL_S", 0.02)
     await sdk.admin.topics.create("p", partitions=2)
@@ -348,7 +340,6 @@ async def test_a_group_with_one_filter_reports_it_once(raw, at_owner, sdk, monke
     assert not reports
 
 
-@pytest.mark.extended
 async def test_other_consumers_do_not_end_the_wait_for_a_filter_after_a_move(raw, at_owner, sdk):
     await sdk.admin.policies.set({"consumer_return_ms": 0}, topic="t")
     await raw.receive("t", tags="o")
@@ -375,7 +366,6 @@ async def test_a_short_poll_gets_a_message_that_a_long_poll_was_offered(
     assert bodies(await waiting) == [b"o1"]
 
 
-@pytest.mark.extended
 async def test_a_short_poll_gets_its_message_behind_those_of_another(raw, at_owner, monkeypatch):
     monkeypatch.setattr(own_filter, "RETURN_DELAY_MS", HOUR_MS)
     monkeypatch.setattr(pull_session, "READING_S", WAIT_S)
@@ -386,7 +376,6 @@ async def test_a_short_poll_gets_its_message_behind_those_of_another(raw, at_own
     assert bodies(await raw.receive("t", count=1, tags="o")) == [b"o1"]
 
 
-@pytest.mark.extended
 async def test_a_fifo_group_moves_past_messages_that_its_filter_rejects(raw, sdk):
     """RocketMQ's issue 9339."""
     await send_tagged(raw, "t", *["x"] * 100, "a", *["x"] * 100, message_group="k")
@@ -395,7 +384,6 @@ async def test_a_fifo_group_moves_past_messages_that_its_filter_rejects(raw, sdk
     assert not (await sdk.admin.subscriptions.stats("t", "g")).backlog_messages
 
 
-@pytest.mark.extended
 async def test_a_group_without_order_gets_all_that_it_left_unacknowledged(raw, set_policy):
     """RocketMQ's issue 7914."""
     await set_policy(ORDER, "none")
@@ -409,7 +397,6 @@ async def test_a_group_without_order_gets_all_that_it_left_unacknowledged(raw, s
     assert sorted(bodies(await raw.take("t", 10))) == sorted(bodies(messages[1::2]))
 
 
-@pytest.mark.extended
 async def test_a_consumer_that_changes_its_filter_keeps_its_leases(raw):
     await send_tagged(raw, "t", "a1", "a2", "b1")
     [held] = await raw.take("t", tags="a || b")
@@ -422,7 +409,6 @@ async def test_a_consumer_that_changes_its_filter_keeps_its_leases(raw):
         await Raw(raw.channel).receive("t", tags="more")
 
 
-@pytest.mark.extended
 async def test_a_group_does_not_change_the_filter_of_another_protocols_consumer(
     raw, sdk, set_policy
 ):

@@ -15,6 +15,8 @@ from tests.broker.protocols.rocketmq.conftest import kill, limits
 from tests.broker.protocols.rocketmq.raw import ENDPOINTS, HOUR_MS, Refused, bodies, connected
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 def now_ms() -> int:
     return time.time_ns() // 1_000_000

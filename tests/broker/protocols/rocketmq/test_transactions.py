@@ -18,6 +18,8 @@ from tests.broker.protocols.rocketmq.conftest import TOPIC, kill
 from tests.broker.protocols.rocketmq.raw import HOUR_MS, Refused, bodies
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def succeeds(call) -> bool:
     try:

@@ -15,6 +15,8 @@ from tests.broker.world import TOPIC, world
 from tests.client.waiting import drain_group, receive_until
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 KEYS = "abcdefgh"
 
@@ -76,7 +78,6 @@ async def test_failover_hands_over_when_the_active_one_closes() -> None:
         assert told == [("1", True), ("1", False), ("2", True)]
 
 
-@pytest.mark.extended
 async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         seen: list[str] = []
@@ -95,7 +96,6 @@ async def test_keys_stay_in_order_while_consumers_join_and_leave() -> None:
             assert [name for name in seen if name[0] == key] == names(key, 100)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("batching", [True, False])
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 async def test_a_failed_message_holds_its_key_and_no_other(
@@ -214,7 +214,6 @@ async def test_broadcast_members_keep_positions_of_their_own() -> None:
         assert await drain(again, 10 - len(messages)) == names("a", 10)[len(messages) :]
 
 
-@pytest.mark.extended
 async def test_an_acknowledgement_timeout_gives_the_message_to_another() -> None:
     async with world() as made, served(made) as broker, Client(broker.url) as client:
         await publish(client, ["a0"])

@@ -27,6 +27,8 @@ from tests.broker.tls_clients import client, get, topic_of
 from tests.certificates import Authority
 from tests.support.cluster import InProcessCluster
 
+pytestmark = pytest.mark.extended
+
 WAIT_MS = 30_000
 
 

@@ -24,6 +24,8 @@ from tests.broker.schemas.confluent.serializing import VALUES, Kafka, avro
 from tests.broker.schemas.samples import V0, V1, record
 from tests.broker.schemas.versions import NEW, OLD, WAIT_MS, read
 
+pytestmark = pytest.mark.extended
+
 
 @dataclass
 class Reading:
@@ -52,7 +54,6 @@ async def test_confluent_kafka_round_trips_avro_through_the_registry(node, sdk):
     assert len(await sdk.admin.schemas.list("t")) == 2
 
 
-@pytest.mark.extended
 async def test_confluent_kafka_round_trips_avro_with_access_control(made, tmp_path):
     users(tmp_path / "users", "set", "app", given="sesame\n")
     async with made.broker(

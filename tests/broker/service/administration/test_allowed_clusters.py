@@ -16,6 +16,8 @@ from tests.broker.peers.sites import sites
 from tests.broker.protocols.http.rest.world import Rest
 from tests.support.cluster import InProcessCluster
 
+pytestmark = pytest.mark.extended
+
 
 async def test_the_clusters_are_replaced_and_the_rest_of_the_tenant_stays():
     async with sites("east", "west") as (east, _):

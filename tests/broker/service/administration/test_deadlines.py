@@ -22,6 +22,8 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.administration.scanned import HOUR_MS, NAMESPACE, site
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["site"]
 
 DAY_HOURS = 24
@@ -75,7 +77,6 @@ async def record_of(site, local: str):
     return await TopicRepository(site.sessions["b1"]).peek(f"persistent://{NAMESPACE}/{local}")
 
 
-@pytest.mark.extended
 async def test_an_abandoned_group_expires_and_its_topic_frees_its_space(alone):
     async with kafka.connected(alone.brokers["b1"].kafka_address) as raw:
         await raw.create("t")
@@ -93,7 +94,6 @@ async def test_an_abandoned_group_expires_and_its_topic_frees_its_space(alone):
     assert not await visited(alone, after_hours=1_000)
 
 
-@pytest.mark.extended
 async def test_a_suspended_expiry_has_no_deadline_until_it_is_resumed(alone):
     await alone.set({"expiry_suspended": True})
     async with kafka.connected(alone.brokers["b1"].kafka_address) as raw:
@@ -117,9 +117,7 @@ async def test_an_unused_transactional_id_expires(alone):
     assert (await record_of(alone, coordinator)).unloaded.deadline.due_ms == NEVER
 
 
-@pytest.mark.parametrize(
-    "kind", ["own", "skipped", pytest.param("queue", marks=pytest.mark.extended)]
-)
+@pytest.mark.parametrize("kind", ["own", "skipped", "queue"])
 async def test_messages_leave_the_disks_when_their_time_ends(alone, kind):
     if kind == "own":
         await alone.admin.topics.create("t")

@@ -28,6 +28,8 @@ from tests.broker.protocols.http.rest.world import enforced
 from tests.support.cluster import BOOKIES, SMALL_BOOKIE, InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture(autouse=True)
 def competing_writers(monkeypatch):

@@ -14,6 +14,8 @@ from tests.broker.protocols.amqp.logins import as_role
 from tests.broker.service.administration.secured_exchange import IN, boss, nodes
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["boss", "made", "nodes"]
 
 
@@ -109,7 +111,6 @@ async def test_a_grant_for_one_queue_covers_only_that_queue(nodes, boss):
                 await call()
 
 
-@pytest.mark.extended
 async def test_dead_letters_that_have_to_wait_are_visible(nodes, boss):
     queues = boss.admin.queues
     await queues.create("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"}, **IN)

@@ -31,6 +31,8 @@ from tests.broker.topic.replication import clusters as replicated
 from tests.sim.kafka.share_member import ShareMember
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 WAIT_MS = 30_000
 both_kinds = pytest.mark.parametrize("partitions", [0, 3])
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
 from typer.testing import CliRunner
 
 from broker.service.monitoring.usage import usage_of_listed
@@ -14,6 +15,8 @@ from tests.broker.access.guarded import ORDERS, bearer, client, get, prepare
 from tests.broker.protocols.http.rest.world import enforced
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.extended
 
 
 async def publish(sdk, topic, count, **options):

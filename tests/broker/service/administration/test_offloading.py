@@ -18,6 +18,8 @@ from tests.memory_objects import MemoryObjects
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def reasons(world: Tiers) -> list[str | None]:
     ledgers = (await world.boss.admin.topics.why_space(ORDERS)).ledgers
@@ -116,7 +118,6 @@ async def test_without_a_store_a_request_is_refused_and_a_policy_is_an_error(tmp
         assert await reasons(world) == ["no_store"] * 3
 
 
-@pytest.mark.extended
 async def test_the_command_waits_for_the_owner_and_reports_its_failure() -> None:
     objects = MemoryObjects()
     options = {"object_store": objects, "offload": OFFLOAD_LIMITS}

@@ -16,6 +16,8 @@ from tests.broker.protocols.http.rest.world import Rest
 from tests.support.cluster import BOOKIES, InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 TWO_COPIES = TopicPolicies(ensemble_size=2, write_quorum=2, ack_quorum=2)
 
 

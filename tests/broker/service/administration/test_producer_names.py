@@ -20,6 +20,8 @@ from tests.broker.protocols.http.rest.world import rest
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "persistent://public/default/orders"
 HOUR_MS = 3_600_000
 

@@ -11,6 +11,8 @@ from tests.broker.access.guarded import client
 from tests.broker.service.administration.secured_exchange import IN, boss, nodes
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["boss", "made", "nodes"]
 TO_DEAD = {"dead-letter-exchange": "", "dead-letter-routing-key": "dead"}
 
@@ -28,7 +30,6 @@ async def holds(boss, queue, count):
     await eventually(has_count)
 
 
-@pytest.mark.extended
 async def test_policies_apply_to_queues_that_are_not_loaded(boss):
     queues = boss.admin.queues
     await queues.create("dead", **IN)
@@ -51,7 +52,6 @@ async def test_policies_apply_to_queues_that_are_not_loaded(boss):
     assert (await queues.get("length", **IN)).messages == 4
 
 
-@pytest.mark.extended
 async def test_a_policy_outlasts_its_coordinator_and_the_owner_of_its_queue(boss):
     await fill(boss, "q", 0)
     await boss.admin.queues.set_policy(QueuePolicy("p", "^q", {"max-length": 3}), **IN)

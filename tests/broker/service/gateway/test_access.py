@@ -15,6 +15,8 @@ from tests.broker.access.guarded import KEY, SECRET, access, bearer, until_allow
 from tests.broker.service.gateway.world import TOPIC, pair, refused, waiting_pulls
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def two(monkeypatch):
@@ -78,7 +80,6 @@ async def test_a_long_poll_ends_with_its_grant(two):
     await refused(poll, "PERMISSION_DENIED")
 
 
-@pytest.mark.extended
 async def test_a_long_poll_ends_with_its_token(two):
     token = KEY.sign({"sub": "reader", "exp": int(time.time()) + 2})
 

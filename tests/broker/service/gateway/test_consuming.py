@@ -15,6 +15,8 @@ from magnetar.wire import messaging_pb2 as pb
 from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused, waiting_pulls
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 PARTITIONS = pytest.mark.parametrize("partitions", [0, 3])
 
 
@@ -68,7 +70,6 @@ async def test_requests_share_one_call():
         assert (streams, settles) == (1, 0)
 
 
-@pytest.mark.extended
 @PARTITIONS
 async def test_concurrent_long_polls_each_get_a_message(partitions):
     async with pair() as two:
@@ -96,7 +97,6 @@ async def test_a_cached_consumer_finds_new_partitions(monkeypatch):
         assert ([one.payload for one in got], await two.backlog()) == ([b"new"], 0)
 
 
-@pytest.mark.extended
 async def test_a_cancelled_long_poll_takes_no_message():
     async with pair() as two:
         await two.create()
@@ -110,7 +110,6 @@ async def test_a_cancelled_long_poll_takes_no_message():
         assert [one.redelivery_count for one in await two.far.receive()] == [0]
 
 
-@pytest.mark.extended
 async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
     async with pair() as two:
         await two.create(max_consumers_per_topic=1)
@@ -127,7 +126,6 @@ async def test_an_expired_lease_and_a_failure_count_towards_a_dead_letter():
         assert (letter.payload, letter.properties[REASON]) == (b"job", "no stock")
 
 
-@pytest.mark.extended
 async def test_a_caller_whose_lease_has_ended_cannot_touch_the_next_lease():
     async with pair() as two:
         await two.create()
@@ -193,7 +191,6 @@ async def test_an_ack_id_works_only_for_its_subscription_and_cluster():
         assert await two.backlog() == 1
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_leased", [False, True])
 @pytest.mark.usefixtures("counted_ledger_ids")
 async def test_an_id_from_before_a_restore_acknowledges_no_other_message(is_leased):
@@ -319,7 +316,6 @@ async def test_requests_are_bounded_and_a_stop_ends_long_polls():
         await refused(two.far.publish(b""), "UNAVAILABLE", "stopping")
 
 
-@pytest.mark.extended
 async def test_a_burst_in_one_batch_is_shared_among_waiting_requests():
     async with pair() as two:
         await two.create()

@@ -18,7 +18,7 @@ from tests.support.waiting import eventually
 ORDERS = "/messaging/v1/persistent/public/default/orders"
 S = f"{ORDERS}/subscription/s"
 
-pytestmark = pytest.mark.filterwarnings("ignore:Sending a large body")
+pytestmark = [pytest.mark.extended, pytest.mark.filterwarnings("ignore:Sending a large body")]
 
 
 @pytest.fixture
@@ -83,7 +83,6 @@ async def test_a_raw_body_is_the_payload_and_its_text_stays_out_of_the_headers(t
     assert (await rest("POST", f"{S}/receiveRaw"))[0] == 204
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("at_once", [True, False])
 async def test_a_client_that_has_left_takes_no_message(two, rest, at_once, monkeypatch):
     monkeypatch.setattr(

@@ -14,6 +14,8 @@ from magnetar.runtime.clock import SystemClock
 from tests.broker.service.gateway.world import TOPIC, WAIT_MS, pair, refused
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 PARTITIONS = pytest.mark.parametrize("partitions", [0, 3])
 
 
@@ -57,7 +59,6 @@ async def test_a_delayed_message_waits_in_the_schedule():
         assert not now.message_id.startswith("scheduled")
 
 
-@pytest.mark.extended
 async def test_concurrent_callers_share_a_producer_and_its_batches():
     async with pair(gateway=GatewayLimits(producer_idle_s=600)) as two:
         await two.create()
@@ -69,7 +70,6 @@ async def test_concurrent_callers_share_a_producer_and_its_batches():
         assert len(two.near.node.broker.registry.get(TOPIC).publishing.producers) == 1
 
 
-@pytest.mark.extended
 @PARTITIONS
 @pytest.mark.parametrize("event", ["nothing", "unload", "grow"])
 async def test_a_retry_at_any_broker_stores_nothing_twice(partitions, event):
@@ -224,7 +224,6 @@ async def test_the_refusals_of_a_topic_have_their_codes():
         await refused(in_memory, "FAILED_PRECONDITION", "cannot delay")
 
 
-@pytest.mark.extended
 async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
     limits = GatewayLimits(pending_bytes=80_000, timeout_s=2)
     async with pair(gateway=limits) as two:
@@ -238,7 +237,6 @@ async def test_a_throttled_topic_is_refused_and_holds_up_no_other():
         await eventually(lambda: not two.far.node.gateway.producers.pending.taken_bytes)
 
 
-@pytest.mark.extended
 async def test_the_throttled_topics_of_a_tenant_hold_up_no_other_tenant():
     async with pair(gateway=GatewayLimits(pending_bytes=80_000, timeout_s=1)) as two:
         await two.admin.tenants.create("bank")
@@ -271,7 +269,6 @@ async def test_producers_are_bounded_and_an_idle_one_leaves_its_topic():
         await two.admin.topics.delete(TOPIC)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("before, after", [(0, 0), (0, 2), (3, 0), (3, 2)])
 async def test_a_topic_can_be_deleted_and_created_in_another_form(before, after):
     async with pair(gateway=GatewayLimits(producer_idle_s=600)) as two:
@@ -288,7 +285,6 @@ async def test_a_topic_can_be_deleted_and_created_in_another_form(before, after)
         assert len((await two.admin.topics.list("public/default")).topics) == 1
 
 
-@pytest.mark.extended
 async def test_messages_keep_their_order_while_the_topic_moves():
     async with pair() as two:
         await two.create()

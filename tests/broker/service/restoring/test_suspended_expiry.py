@@ -14,6 +14,8 @@ from tests.broker.protocols.mqtt import raw as mqtt
 from tests.broker.service.restoring.support import back_up, backlog, send
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SUSPEND = {"expiry_suspended": True}
 RESUME = {"expiry_suspended": None}
 YEAR_MS = 365 * 86_400_000

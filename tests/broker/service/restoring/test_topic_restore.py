@@ -44,6 +44,8 @@ from tests.sim.kafka.share_member import ACCEPT, RELEASE, ShareMember
 from tests.sim.kafka.wire import batch
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 NUMBERS = [b"%d" % number for number in range(6)]
 TEXT = SchemaInfo("STRING")
 

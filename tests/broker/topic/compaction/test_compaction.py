@@ -34,6 +34,8 @@ from tests.broker.topic.compaction.compacted import (
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, partition, read
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 COMPACTED = {"read_compacted": True, "initial_position": InitialPosition.Earliest}
 
 
@@ -68,8 +70,7 @@ async def test_the_latest_values_keep_their_ids_and_outlive_the_log(cluster):
     assert not await stray_ledgers(cluster)
 
 
-@pytest.mark.extended
-@pytest.mark.parametrize("partitions", [pytest.param(0, marks=pytest.mark.extended), 3])
+@pytest.mark.parametrize("partitions", [0, 3])
 async def test_more_keys_than_fit_into_memory_equal_a_dictionary(cluster, partitions):
     await cluster.create(partitions)
     chance, expected = random.Random(1), {}
@@ -330,7 +331,6 @@ async def test_truncating_and_deleting_remove_the_compacted_messages(cluster):
     assert not await stray_ledgers(cluster)
 
 
-@pytest.mark.extended
 async def test_a_resized_topic_keeps_the_order_and_the_tombstones_of_moved_keys(cluster):
     await cluster.create(1)
     await set_policies(cluster, tombstone_retention_ms=0, compaction_threshold_bytes=1 << 40)

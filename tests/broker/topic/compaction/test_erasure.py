@@ -22,6 +22,8 @@ from tests.broker.topic.compaction.maintained import backlog, settle
 from tests.client.resizing.keyed import TOPIC, WAIT_MS, consumed, read
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 KINDS = pytest.mark.parametrize(
     "kind", [ConsumerType.Exclusive, ConsumerType.Shared, ConsumerType.KeyShared]
 )

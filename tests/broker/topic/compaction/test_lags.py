@@ -22,6 +22,8 @@ from tests.broker.topic.compaction.maintained import backlog, settle
 from tests.client.resizing.keyed import TOPIC, consumed
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 MINUTE_MS = 60_000
 EXPIRING = {"retention_deletes_compacted": True, "compaction_threshold_bytes": 1 << 40}
 
@@ -253,7 +255,6 @@ async def test_compacted_messages_stay_unless_both_policies_are_set(cluster, wai
     assert shown(await read_all(cluster)) == "a=1"
 
 
-@pytest.mark.extended
 async def test_the_lag_and_the_retention_reach_a_topic_that_is_not_loaded(cluster, wait):
     await create(cluster, compaction_max_lag_ms=5 * MINUTE_MS)
     await publish(cluster, "a=1 a=2")

@@ -13,6 +13,8 @@ from tests.client.conftest import url  # noqa: F401
 from tests.client.resizing.keyed import TOPIC
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_a_view_starts_complete_and_follows_changes(cluster, partitions):

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from broker.topic.dispatch.failover import Failover
+
+pytestmark = pytest.mark.extended
 
 
 def test_without_partitions_the_active_one_stays_until_it_leaves() -> None:

@@ -18,6 +18,8 @@ from tests.broker.served import Served, served
 from tests.broker.world import Publisher, Subscriber, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SOON = TopicPolicies(consumer_return_ms=50)
 MAX_DELIVERIES = 3
 POISON = b"poison"
@@ -134,7 +136,6 @@ async def publish(broker: Served, topic: str = "orders", *, batching: bool = Fal
         await producer.flush()
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("work", WORK, ids=lambda work: work.__name__)
 async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(work: Work) -> None:
     async with world() as made, served(made, policies=SOON) as broker:
@@ -145,7 +146,6 @@ async def test_a_message_that_kills_its_worker_is_the_only_dead_letter(work: Wor
         assert await dead_payloads(broker.node) == [POISON]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("batching", [False, True])
 @pytest.mark.parametrize(
     "kind",
@@ -173,7 +173,6 @@ async def test_with_the_partitions_of_a_topic(work: Work) -> None:
         ]
 
 
-@pytest.mark.extended
 async def test_with_handlers_of_which_several_run_at_a_time() -> None:
     async with world() as made, served(made, policies=SOON) as broker:
         await publish(broker)

@@ -13,6 +13,8 @@ from tenants.policies import TopicPolicies
 from tests.broker.world import Publisher, Subscriber, position_of, positions_of, settle, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def publish_all(publisher: Publisher, batches) -> None:
     expected = len(publisher.receipts) + len(batches)

@@ -16,6 +16,8 @@ from tests.broker.redriving import REQUEST, payloads
 from tests.broker.world import QUEUE_LIMITS, TOPIC, Node, Publisher, World, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 MESSAGES = [b"%d" % number for number in range(60)]
 
 
@@ -85,7 +87,6 @@ async def give_all_up(node: Node) -> DeadLetterSource:
     return source
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(8))
 async def test_every_dead_letter_arrives_once_and_in_order(seed: int) -> None:
     chance = random.Random(f"dead {seed}")

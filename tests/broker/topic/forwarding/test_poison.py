@@ -17,6 +17,8 @@ from tests.broker.served import Served, served
 from tests.broker.world import settle, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 POISON = b"poison"
 
@@ -129,7 +131,6 @@ async def test_poison_holds_back_its_own_key_only_even_without_a_dead_letter_top
         assert await backlog(broker) == 0
 
 
-@pytest.mark.extended
 async def test_an_owner_killed_between_dead_letter_and_acknowledgement_repeats_neither() -> None:
     async with world() as made, served(made, "b2") as other:
         async with served(made, "b1") as owner:

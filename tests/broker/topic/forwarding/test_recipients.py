@@ -12,6 +12,8 @@ from tests.broker.redriving import WAIT_MS, fail, waiting
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 DEAD = "t-billing-dead"
 
@@ -76,7 +78,6 @@ async def test_no_other_backlog_counts_it_now_later_or_after_a_seek(client, is_u
     assert await waiting(client, "t", "billing") == ["a", "b", "c"]
 
 
-@pytest.mark.extended
 async def test_the_next_owner_finds_the_recipient_in_the_log_after_a_crash(node, client):
     await dead_letters(client, "a")
     topic = await node.broker.existing_topic("t")
@@ -139,7 +140,6 @@ async def test_only_the_member_that_failed_it_gets_it(client):
     assert (await healthy.receive(WAIT_MS)).data == b"next"
 
 
-@pytest.mark.extended
 async def test_it_stays_narrow_after_a_resize_and_a_second_failure(client):
     await dead_letters(client, *"abcdef", partitions=2)
     await client.admin.topics.resize("t", 5)
@@ -153,7 +153,6 @@ async def test_it_stays_narrow_after_a_resize_and_a_second_failure(client):
     assert await backlog(client, "shipping") == 0
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("policies", [{}, {"compaction_max_lag_ms": 3_600_000}])
 async def test_it_is_no_value_of_its_key_and_compaction_leaves_it_to_its_recipient(
     node, client, policies

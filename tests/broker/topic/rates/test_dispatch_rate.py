@@ -11,6 +11,8 @@ from tests.broker.topic.rates.conftest import WAIT_S, Limited
 from tests.broker.world import TOPIC, Publisher, Subscriber, settle
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 MESSAGES = [b"%d" % number for number in range(200)]
 
 

@@ -7,6 +7,8 @@ from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.broker.topic.replication.traffic import subscribe
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.mark.parametrize("policy", ["message_ttl_ms", "backlog_quota_age_ms"])
 async def test_under_an_age_limit_a_copy_counts_from_its_arrival(policy):

@@ -24,6 +24,8 @@ from tests.broker.topic.replication.clusters import (
     complete_until_ms,
 )
 
+pytestmark = pytest.mark.extended
+
 
 async def test_a_copy_is_the_same_message_and_leaves_its_producers_name_free() -> None:
     async with clusters("east", "west") as (east, west):
@@ -57,7 +59,6 @@ async def test_a_copy_is_the_same_message_and_leaves_its_producers_name_free() -
         assert [one[0] for one in there] == [b"one", b"two"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("topology", ["mesh", "ring"])
 async def test_three_clusters_get_each_message_once_and_in_order(topology: str) -> None:
     async with clusters("a", "b", "c", replication_topology=topology) as everyone:
@@ -99,7 +100,6 @@ async def test_a_message_goes_only_to_the_clusters_it_names() -> None:
             producer.send(b"", replication_clusters=["b/c"])
 
 
-@pytest.mark.extended
 async def test_partitions_are_created_and_grown_at_the_peer() -> None:
     async with clusters("east", "west", auto_create_topics=False) as (east, west):
         await east.client.admin.topics.create(TOPIC, 2, {"team": "shop"})
@@ -137,7 +137,6 @@ async def test_a_later_peer_gets_the_backlog_if_chosen_and_what_becomes_due(
         await east.until_link(lambda link: not link.waiting)
 
 
-@pytest.mark.extended
 async def test_a_backlog_is_shown_kept_and_sent_by_the_next_owner_without_a_client() -> None:
     async with clusters("east", "west", max_ledger_entries=1) as (east, west):
         await east.client.admin.subscriptions.create(await _created(east), "s")

@@ -7,8 +7,9 @@ from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, clusters
 from tests.broker.topic.replication.traffic import consume, subscribe
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
 
-@pytest.mark.extended
+
 @pytest.mark.parametrize("seeker_first", [False, True])
 async def test_a_late_seek_leaves_the_messages_that_its_cluster_did_not_have(seeker_first):
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
@@ -35,7 +36,6 @@ async def test_a_late_seek_leaves_the_messages_that_its_cluster_did_not_have(see
         assert await east.backlog() == await west.backlog() == ["a", "b", "y"]
 
 
-@pytest.mark.extended
 async def test_a_late_seek_does_not_turn_a_dropped_backlog_into_acknowledgements():
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
         await (await subscribe(east)).close()

@@ -19,6 +19,8 @@ from tests.broker.topic.replication.clusters import TOPIC, WAIT_MS, Cluster, clu
 from tests.broker.topic.replication.traffic import receive, subscribe
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 def metrics_of(topic) -> dict:
     snapshot = TopicSnapshot()
@@ -59,7 +61,6 @@ async def test_holes_and_delivery_counts_cross_both_ways_also_in_cut_batches() -
         assert (stats.replicated, stats.unacknowledged_messages) == (True, 3)
 
 
-@pytest.mark.extended
 async def test_an_acknowledgement_waits_for_its_message_over_a_takeover() -> None:
     async with clusters("a", "b", "c") as (a, b, c):
         consumer = await subscribe(b)
@@ -81,7 +82,6 @@ async def test_an_acknowledgement_waits_for_its_message_over_a_takeover() -> Non
         assert not (await c.topic()).state.replication.held
 
 
-@pytest.mark.extended
 async def test_where_a_subscription_begins_counts_only_for_a_cluster_without_it() -> None:
     async with clusters("a", "b", "c") as (a, b, c):
         await b.client.subscribe(TOPIC, "s")
@@ -111,7 +111,6 @@ async def test_what_was_consumed_before_a_subscription_is_shared_is_not_taken_fo
         assert not await west.backlog()
 
 
-@pytest.mark.extended
 async def test_a_seek_and_a_deletion_cross_and_are_not_undone_by_the_peer() -> None:
     async with clusters("east", "west", retention_minutes=-1) as (east, west):
         async with await subscribe(east) as consumer:
@@ -182,7 +181,6 @@ async def test_a_cluster_without_consumers_does_not_dead_letter_what_failed_else
         assert await west.backlog() == await east.backlog() == ["fails once"]
 
 
-@pytest.mark.extended
 async def test_acknowledgements_are_counted_and_cross_after_their_messages_are_deleted() -> None:
     async with clusters("east", "west", replicate_subscriptions=True, max_ledger_entries=1) as (
         east,
@@ -278,7 +276,6 @@ async def test_a_backlog_that_one_cluster_drops_stays_in_the_other(policies: Any
         assert await east.backlog() == ["one"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("grow_first", [True, False])
 @pytest.mark.parametrize("create_again", [False, True])
 async def test_a_deletion_covers_a_partition_that_is_added_before_the_peer_hears_of_it(

@@ -18,6 +18,8 @@ from tests.broker.topic.replication.clusters import LIMITS, TOPIC
 from tests.broker.topic.replication.traffic import publish_delayed
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 async def until_backlog(site, *texts: str) -> None:
     async def has_them() -> bool:
@@ -30,7 +32,7 @@ async def waiting(site) -> list:
     return [*(await (await site.topic()).schedule.list()).messages]
 
 
-@pytest.mark.parametrize("commits", [True, pytest.param(False, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("commits", [True, False])
 async def test_the_outcome_of_an_open_transaction_comes_from_the_peer(tmp_path, commits):
     async with two_sites(tmp_path) as (east, west):
         async with await east.client.create_producer(TOPIC) as producer:
@@ -59,7 +61,6 @@ async def test_the_outcome_of_an_open_transaction_comes_from_the_peer(tmp_path, 
         await until_backlog(west)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("peer_has_it", [False, True])
 async def test_a_commit_that_the_backup_has_is_finished_and_replicated_once(tmp_path, peer_has_it):
     is_decided = asyncio.Event()
@@ -91,7 +92,6 @@ async def test_a_commit_that_the_backup_has_is_finished_and_replicated_once(tmp_
         assert await east.backlog() == await west.backlog() == ["a"]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("missing", [0, 1])
 async def test_skipping_a_ledger_that_a_restore_lacks_acknowledges_nothing(tmp_path, missing):
     async with two_sites(tmp_path, max_ledger_entries=1) as (east, west):
@@ -110,7 +110,6 @@ async def test_skipping_a_ledger_that_a_restore_lacks_acknowledges_nothing(tmp_p
         assert sorted(await east.consume(3 - missing)) == [*"abc"[missing:]]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kept", [0, 1])
 async def test_the_gap_after_a_lost_end_of_the_log_acknowledges_nothing(tmp_path, kept):
     async with two_sites(tmp_path, max_ledger_entries=1) as (east, west):
@@ -131,7 +130,7 @@ async def test_the_gap_after_a_lost_end_of_the_log_acknowledges_nothing(tmp_path
         assert await east.backlog() == await west.backlog() == [*"ab"[kept:]]
 
 
-@pytest.mark.parametrize("restored", [0, pytest.param(1, marks=pytest.mark.extended)])
+@pytest.mark.parametrize("restored", [0, 1])
 async def test_overdue_and_half_messages_wait_for_what_the_peer_knows(tmp_path, restored):
     async with two_sites(tmp_path) as sites:
         east, site, peer = sites[0], sites[restored], sites[1 - restored]
@@ -162,7 +161,6 @@ async def test_overdue_and_half_messages_wait_for_what_the_peer_knows(tmp_path, 
             assert [message.deliver_at_ms for message in await waiting(site)] == [tomorrow_ms]
 
 
-@pytest.mark.extended
 async def test_a_peer_remembers_a_cancellation_after_its_schedule_has_forgotten_it(tmp_path):
     async with two_sites(tmp_path) as (east, west):
         await publish_delayed(east, "cancelled")
@@ -186,7 +184,6 @@ async def test_a_peer_remembers_a_cancellation_after_its_schedule_has_forgotten_
         assert await waiting(east) == [local]
 
 
-@pytest.mark.extended
 async def test_delayed_messages_do_not_wait_for_ever_for_a_peer_that_is_down(tmp_path):
     limits = replace(LIMITS, replication=replace(LIMITS.replication, timeout_s=1))
     async with two_sites(tmp_path, limits) as (east, west):

@@ -21,6 +21,8 @@ from tests.broker.topic.replication.clusters import TOPIC, Cluster, clusters
 from tests.broker.topic.replication.traffic import consume, subscribe
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 NAMESPACE = "public/default"
 
 
@@ -115,7 +117,6 @@ async def test_a_cluster_that_leaves_the_list_notifies_its_peer_and_sends_nothin
         }
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("partitions", [0, 2])
 async def test_the_policies_of_a_deleted_topic_do_not_return_from_a_peer(partitions) -> None:
     async with clusters("east", "west") as (east, west):

@@ -24,6 +24,8 @@ from tests.sim.kafka.share_member import ShareMember
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["quick_mirror"]
 
 PORTS = {"mqtt_port": 0, "rocketmq_port": 0, **KAFKA}
@@ -294,7 +296,6 @@ async def test_a_namespace_can_refuse_the_default(site):
     assert await site.retention_ms() == "0"
 
 
-@pytest.mark.extended
 async def test_a_peer_keeps_them_as_long():
     async with two_sites() as (east, west):
         for one in (west, east):
@@ -331,7 +332,6 @@ async def test_an_mqtt_topic_that_has_messages_keeps_them(site):
     assert await site.kept_after(1_000, "mqtt") == 2
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("has_history", [False, True])
 async def test_each_site_limits_only_its_own_new_mqtt_topic(has_history):
     async with two_sites() as (east, west):

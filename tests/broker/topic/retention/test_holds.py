@@ -23,6 +23,8 @@ from tests.broker.protocols.kafka.raw import connected
 from tests.broker.protocols.mqtt import raw as mqtt
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made", "quick_mirror"]
 
 TOPIC = "persistent://public/default/mqtt"

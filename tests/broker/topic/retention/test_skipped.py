@@ -7,6 +7,8 @@ from broker.topic.retention.holds import SKIPPED
 from magnetar import Client, InitialPosition
 from tests.support.cluster import InProcessCluster
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "persistent://public/default/orders"
 MINUTE_MS = 60_000
 LATEST = InitialPosition.Latest

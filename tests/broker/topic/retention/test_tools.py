@@ -12,6 +12,8 @@ from magnetar.errors import ResourceExists
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 @pytest.fixture
 async def url():

@@ -22,6 +22,8 @@ from tests.broker.topic.schedule.scheduled import (
 from tests.broker.world import Publisher, Subscriber, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 
 class Dropping:
     async def resolve(self, _name):

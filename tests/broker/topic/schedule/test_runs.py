@@ -34,6 +34,8 @@ from tests.broker.topic.schedule.scheduled import (
 from tests.broker.world import Node, Publisher, World, settle, world
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 BOOKIES = ("k1", "k2", "k3")
 Result = TypeVar("Result")
 SMALL = BrokerLimits(schedule_memory_bytes=30_000)
@@ -451,7 +453,6 @@ def batches_alive() -> int:
     return sum(isinstance(one, PendingBatch) for one in gc.get_objects())
 
 
-@pytest.mark.extended
 async def test_what_is_in_a_run_is_not_in_memory_any_more() -> None:
     async with world() as made:
         node = await made.broker(limits=BrokerLimits())
@@ -478,7 +479,6 @@ async def test_what_was_cancelled_is_not_in_memory_until_it_would_be_due(
         assert batches_alive() <= before + 4
 
 
-@pytest.mark.extended
 async def test_a_list_holds_one_block_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages may be large, and a page have thousands of them."""
     async with world() as made:
@@ -510,7 +510,6 @@ async def test_a_list_holds_one_block_at_a_time(monkeypatch: pytest.MonkeyPatch)
         assert len(alive) == 10 and max(alive) <= 1
 
 
-@pytest.mark.extended
 async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of() -> None:
     async with world() as made:
         node = await made.broker(limits=SMALL)
@@ -528,7 +527,6 @@ async def test_a_run_that_went_while_it_could_not_be_read_is_not_complained_of()
         await eventually(lambda: topic.schedule.blocked_reason is None)
 
 
-@pytest.mark.extended
 async def test_a_run_whose_ledger_is_fenced_is_written_again() -> None:
     """A bookie that lost its disk fences open ledgers, although the topic keeps its owner."""
     async with world() as made:

@@ -11,6 +11,8 @@ from magnetar.errors import ConsumerBusy, InvalidArgument
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 EARLIEST = InitialPosition.Earliest
 
 

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from broker.service.administration.cluster.view import ClusterView
 from magnetar.errors import ConnectionLoss
 from tests.broker.protocols.http.console.world import World, namespace_of, tenant_of
+
+pytestmark = pytest.mark.extended
 
 
 async def test_the_overview_shows_the_servers_also_when_they_fail(

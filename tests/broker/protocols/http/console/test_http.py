@@ -30,7 +30,7 @@ from tests.broker.protocols.http.console.world import (
 from tests.broker.protocols.http.rest.world import SECRET, token_of
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.extended, pytest.mark.asyncio(loop_scope="module")]
 MAX_PAGE_BYTES = 300_000
 MARKUP = "<blink>\"'&\x1b[31m\u202e"
 
@@ -67,7 +67,6 @@ async def every_page(visitor: Visitor, **query: str) -> dict[str, Shown]:
 # --- pages
 
 
-@pytest.mark.extended
 async def test_every_page_is_small_and_has_a_strict_policy(world: World, root: Visitor) -> None:
     topic = await world.topic(partitions=2)
     (message_id,) = await world.publish(topic, "now")
@@ -144,7 +143,6 @@ async def test_a_list_is_filtered_sorted_and_paged(world: World, root: Visitor) 
 # --- bad input
 
 
-@pytest.mark.extended
 async def test_markup_and_control_characters_show_as_text(world: World, root: Visitor) -> None:
     topic = await world.topic()
     await world.client.admin.permissions.grant("<blink>", ["consume"], topic=topic)
@@ -175,7 +173,7 @@ async def test_markup_and_control_characters_show_as_text(world: World, root: Vi
 
 @pytest.mark.parametrize(
     "bad",
-    [MARKUP, *(pytest.param(one, marks=pytest.mark.extended) for one in ("9" * 400, "\0"))],
+    [MARKUP, *(one for one in ("9" * 400, "\0"))],
     ids=["markup", "long", "zero"],
 )
 async def test_a_bad_parameter_is_never_a_server_error(
@@ -206,7 +204,6 @@ async def test_a_missing_topic_is_not_found_and_not_created(world: World, root: 
     assert (await root.get("topic", topic=topic)).status == 404
 
 
-@pytest.mark.extended
 async def test_the_pages_of_a_topic_in_memory_load_or_say_why_not(
     world: World, root: Visitor
 ) -> None:
@@ -244,7 +241,6 @@ async def test_a_long_reason_is_redriven(world: World, root: Visitor) -> None:
     assert "Redrove 1 dead letter." in (await root.confirm(question)).text
 
 
-@pytest.mark.extended
 async def test_a_payload_of_5_mib_is_shortened(world: World, root: Visitor) -> None:
     topic = await world.topic()
     (message_id,) = await world.publish(topic, "<" * ((5 << 20) - 1_000))
@@ -267,7 +263,6 @@ async def test_a_malformed_expression_gets_its_position_and_cause(
 # --- signing in and permissions
 
 
-@pytest.mark.extended
 async def test_tokens_of_any_length_sign_in_at_every_broker(world: World) -> None:
     for length in (0, 12, 24, 36, 4_000):
         token = Key("HS256", SECRET).sign({"sub": "root", "note": "x" * length})
@@ -280,7 +275,6 @@ async def test_tokens_of_any_length_sign_in_at_every_broker(world: World) -> Non
             assert "Signed in as root" in (await visitor.get("servers")).text
 
 
-@pytest.mark.extended
 async def test_only_the_right_password_signs_in_until_the_user_signs_out(world: World) -> None:
     async with Visitor(world.consoles[0]) as visitor:
         assert (await visitor.sign_in(username="root", password="guess")).status == 403
@@ -315,7 +309,6 @@ async def test_a_form_without_its_token_changes_nothing(world: World, root: Visi
     assert "forged" not in await world.client.admin.tenants.list()
 
 
-@pytest.mark.extended
 async def test_a_role_may_do_nothing_in_another_tenant(world: World) -> None:
     own, other = await world.topic(), await world.topic()
     await world.publish(other, "secret")
@@ -395,7 +388,6 @@ async def test_a_subscription_moves_only_after_a_confirmation(
     assert await world.backlog(topic) == backlog
 
 
-@pytest.mark.extended
 async def test_everything_is_deleted_only_after_a_confirmation(world: World, root: Visitor) -> None:
     topic, admin = await world.topic(partitions=2), world.client.admin
     await world.client.admin.subscriptions.create(topic, "keeper")
@@ -461,7 +453,6 @@ async def test_delayed_messages_are_moved_and_cancelled(world: World, root: Visi
     assert "Nothing was cancelled" in late.text
 
 
-@pytest.mark.extended
 async def test_dead_letters_are_redriven_by_reason_alone_and_all(
     world: World, root: Visitor
 ) -> None:
@@ -478,7 +469,6 @@ async def test_dead_letters_are_redriven_by_reason_alone_and_all(
     assert "No dead letter waits here" in page.text
 
 
-@pytest.mark.extended
 async def test_a_broker_is_drained_and_resumed(world: World, root: Visitor) -> None:
     question = await root.submit(await root.get("servers"), "drain-broker", "b2")
     assert "b2 up" in (await root.get("servers")).text

@@ -28,6 +28,8 @@ from tests.broker.protocols.http.console.world import WAIT_MS, World, namespace_
 from tests.programs import needs
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 SLOW_RETRY = {"consumer_type": ConsumerType.Shared, "negative_ack_redelivery_delay_ms": 3_600_000}
 
 
@@ -100,7 +102,6 @@ async def test_a_partition_without_a_backlog_adds_to_the_rates(world: World, mon
             assert bool(found.page.unanswered) == include_all
 
 
-@pytest.mark.extended
 async def test_one_page_has_all_kinds_of_consumers(all_ports: World) -> None:
     topic = await orders(all_ports)
     namespace, admin = namespace_of(topic), all_ports.client.admin
@@ -133,7 +134,6 @@ async def test_one_page_has_all_kinds_of_consumers(all_ports: World) -> None:
         assert "audit" not in (await stranger.get("subscriptions")).text
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("is_reloaded", [False, True], ids=["loaded", "reloaded"])
 async def test_deleted_messages_are_not_a_groups_lag(all_ports: World, is_reloaded: bool) -> None:
     topic, admin = await orders(all_ports), all_ports.client.admin

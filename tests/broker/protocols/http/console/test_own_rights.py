@@ -22,7 +22,7 @@ from tests.broker.protocols.http.console.world import (
 from tests.broker.protocols.http.rest.world import token_of
 from tests.support.waiting import eventually
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.extended, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

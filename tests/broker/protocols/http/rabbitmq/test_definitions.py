@@ -1,6 +1,10 @@
 """The routes for permissions and definitions."""
 
+import pytest
+
 from tests.broker.protocols.http.rabbitmq.conftest import ours, token
+
+pytestmark = pytest.mark.extended
 
 PATTERNS = {"configure": "^a", "write": "", "read": ".*"}
 

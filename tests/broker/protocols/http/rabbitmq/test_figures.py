@@ -12,6 +12,8 @@ from tests.broker.protocols.amqp.conftest import Inbox, process_events_until, pu
 from tests.broker.protocols.http.rabbitmq.conftest import ours
 from tests.support.waiting import eventually_blocking
 
+pytestmark = pytest.mark.extended
+
 COUNTS = ("messages", "messages_ready", "messages_unacknowledged", "consumers")
 
 

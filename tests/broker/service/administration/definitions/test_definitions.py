@@ -22,6 +22,8 @@ from tests.broker.service.administration.definitions import installation
 from tests.support.cluster import InProcessCluster
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["made"]
 
 SHOP = "public/shop"
@@ -49,7 +51,6 @@ def hashed(password: str) -> str:
     return b64encode(b"salt" + sha256(b"salt" + password.encode()).digest()).decode()
 
 
-@pytest.mark.extended
 async def test_clients_behave_as_with_rabbitmq_and_a_second_site_gets_the_same(
     node, admin, export, caplog, monkeypatch
 ):
@@ -167,7 +168,6 @@ async def test_a_caller_gives_and_reads_no_more_than_it_may(node, admin):
                 await caller.admin.exchanges.export_definitions(names)
 
 
-@pytest.mark.extended
 async def test_a_site_on_standby_imports_the_definitions_for_its_failover(export):
     async with sites("east", "west") as (east, west):
         await east.admin.exchanges.import_definitions(export)
