@@ -12,13 +12,16 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
-from typing import Any, Final
-from urllib.parse import urlsplit
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import unquote, urlsplit
 
 from magnetar import __version__
 from magnetar.errors import ConnectionFailed, InvalidArgument, Unauthorized
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import is_loopback
+
+if TYPE_CHECKING:
+    from httpx2 import Proxy
 
 MAX_RESPONSE_BYTES: Final = 1 << 20
 MAX_RETRY_AFTER_S: Final = 300
@@ -125,7 +128,8 @@ def fetch(
             timeout=timeout_s,
             verify=tls or ssl.create_default_context(),
             follow_redirects=False,  # a redirect could leak a secret or drop TLS
-            trust_env=not is_loopback(urlsplit(url).hostname or ""),  # the proxy variables
+            proxy=_proxy_for(url),
+            trust_env=False,
         ) as response:
             status, body = response.status_code, next(response.iter_raw(MAX_RESPONSE_BYTES), b"")
     # A SOCKS proxy without its package is an ImportError.
@@ -152,3 +156,26 @@ def fetch(
     if status != HTTPStatus.OK:
         raise ConnectionFailed(f"{url} responded with status {status}")
     return document
+
+
+def _proxy_for(url: str) -> Proxy | None:
+    """Return the proxy that the environment names for this URL, by the rules of urllib.
+
+    httpx2's own rules fail every request if any variable, such as a desktop's `all_proxy`, names a
+    proxy that it cannot use.
+    """
+    from urllib.request import getproxies, proxy_bypass
+
+    from httpx2 import Proxy
+
+    parts = urlsplit(url)
+    proxy = getproxies().get(parts.scheme)
+    if not proxy or is_loopback(parts.hostname or "") or proxy_bypass(parts.netloc):
+        return None
+    # A URL parser would cut a password at "#", and show its beginning in an error.
+    scheme, _, rest = proxy.partition("://") if "://" in proxy else ("http", "", proxy)
+    login, _, address = rest.rpartition("@")
+    user, _, password = login.partition(":")
+    return Proxy(
+        f"{scheme}://{address}", auth=(unquote(user), unquote(password)) if login else None
+    )

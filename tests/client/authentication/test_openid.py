@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
+from base64 import b64encode
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
@@ -24,7 +25,7 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(b"{" + b" " * (size_bytes - 2) + b"}")
 
     def do_CONNECT(self) -> None:
-        self.send_error(403, f"no tunnel to {self.path}")
+        self.send_error(403, f"no tunnel to {self.path} for {self.headers['Proxy-Authorization']}")
 
     def log_message(self, *_: object) -> None:
         pass
@@ -57,4 +58,42 @@ def test_a_proxy_is_used_except_for_loopback(url: str, monkeypatch: pytest.Monke
 
     assert fetch(f"{url}/200/2", 30) == {}
     with pytest.raises(ConnectionFailed, match=r"no tunnel to login\.invalid:443"):
+        fetch("https://login.invalid/keys", 30)
+
+
+@pytest.mark.parametrize("name", ["all_proxy", "http_proxy"])
+@pytest.mark.parametrize("scheme", ["socks", "socks5"])
+def test_the_proxy_of_other_protocols_is_ignored(
+    url: str, monkeypatch: pytest.MonkeyPatch, name: str, scheme: str
+) -> None:
+    monkeypatch.setenv("https_proxy", url)
+    monkeypatch.setenv(name, url.replace("http", scheme))
+
+    with pytest.raises(ConnectionFailed, match="no tunnel"):
+        fetch("https://login.invalid/keys", 30)
+
+
+@pytest.mark.parametrize("no_proxy", ["login.invalid", ".login.invalid", "fe80::/10, invalid", "*"])
+def test_no_proxy_exempts_a_provider(
+    url: str, monkeypatch: pytest.MonkeyPatch, no_proxy: str
+) -> None:
+    def refuse(address: tuple[str, int], *_: object, **__: object) -> None:
+        raise OSError(f"no route to {address[0]}")
+
+    monkeypatch.setattr("socket.create_connection", refuse)
+    monkeypatch.setenv("https_proxy", url)
+    monkeypatch.setenv("no_proxy", no_proxy)
+
+    with pytest.raises(ConnectionFailed, match=r"no route to login\.invalid"):
+        fetch("https://login.invalid/keys", 30)
+
+
+@pytest.mark.parametrize("scheme", ["http://", ""])
+@pytest.mark.parametrize("password", ["a#b@c", "a%23b%40c"])
+def test_a_password_for_the_proxy_may_have_reserved_characters(
+    url: str, monkeypatch: pytest.MonkeyPatch, scheme: str, password: str
+) -> None:
+    monkeypatch.setenv("https_proxy", url.replace("http://", f"{scheme}ann:{password}@"))
+
+    with pytest.raises(ConnectionFailed, match=f"for Basic {b64encode(b'ann:a#b@c').decode()}"):
         fetch("https://login.invalid/keys", 30)
