@@ -176,3 +176,18 @@ def test_an_app_that_cannot_run_ends_the_worker(tmp_path, target, program, optio
         assert process.wait(LIMIT_S) == 1
 
     assert re.search(problem, folder.log)
+
+
+@pytest.mark.extended
+def test_the_app_can_choose_the_multiprocess_mode_of_its_own_metrics(tmp_path, url, topic):
+    program = f"""{JOBS}
+os.environ["PROMETHEUS_MULTIPROC_DIR"] = os.getcwd()
+import prometheus_client
+
+prometheus_client.Counter("jobs", "Jobs.").inc()
+"""
+    folder = Folder(tmp_path, program, url, topic)
+    with folder.worker("--http-port", "0"):
+        [pid] = folder.until(lambda: folder.pids("start"))
+
+    assert (tmp_path / f"counter_{pid}.db").exists()

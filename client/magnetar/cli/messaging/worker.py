@@ -78,7 +78,6 @@ def worker(
 
     from magnetar.handlers.sigterm import sigterm_event
     from magnetar.runtime.clock import SystemClock
-    from magnetar.worker.monitoring import serving
     from magnetar.worker.processes import (
         STOPPED_STATUS,
         exit_despite_handlers,
@@ -97,6 +96,9 @@ def worker(
     async def run() -> bool:
         with sigterm_event(asyncio.get_running_loop()) as stop, ExitStack() as stack:
             if http_port is not None:
+                # prometheus_client reads its variables when imported, and the app may set them.
+                from magnetar.worker.monitoring import serving
+
                 port = stack.enter_context(
                     serving(app, host, http_port and http_port + (index or 0), allowed_host or ())
                 )
