@@ -25,6 +25,7 @@ from magnetar.admin.topic_values import (
 )
 
 _VALUES_STATUSES: Final = ("", "COMPARED", "COMPARING", "UNSUPPORTED", "FAILED")
+"""Release 0.6 reports `UNSUPPORTED` for a peer that cannot compare values."""
 _STATUSES: Final = ("ERROR", "RUNNING", "SUCCESS", "NOT_RUN")
 SUMMED: Final = (
     "backlog_messages",
