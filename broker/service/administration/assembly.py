@@ -203,7 +203,7 @@ def administration_of(
         messages=topics.messages,
         dead_letters=DeadLetters(broker),
         schedule=topics.schedule,
-        namespace_creation=NamespaceCreation(broker, tenants, permissions, labels, exchanges),
+        namespace_creation=NamespaceCreation(tenants, permissions, labels, exchanges),
         tenants=tenants,
         tenant_limits=limits,
         namespace_deletion=NamespaceDeletion(broker, tenants, topics.topics),

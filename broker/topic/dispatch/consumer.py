@@ -19,7 +19,7 @@ from broker.topic.dispatch.run_delivery import OnRuns, RunDelivery
 class Consumer:
     """`backlog_bytes` returns the number of bytes that the consumer's stream has not sent yet.
 
-    When that number reaches the setting `consumer_backlog_bytes`, dispatch to this consumer pauses
+    When that number reaches the limit `consumer_backlog_bytes`, dispatch to this consumer pauses
     until `ConsumerSession.resume` is called.
     """
 

@@ -13,7 +13,6 @@ from broker.service.administration.operation import changes, require
 from broker.service.administration.queues.exchanges import Exchanges
 from broker.service.administration.tenants.operations import NamespaceLabels, Tenants
 from broker.service.administration.topics.listing import split_namespace
-from broker.service.broker import Broker
 from magnetar.admin.exchange_values import QueueDefaults
 from magnetar.admin.values import NamespaceInfo, Permission
 from magnetar.errors import ResourceExists, ResourceNotFound
@@ -26,13 +25,11 @@ class NamespaceCreation:
 
     def __init__(
         self,
-        broker: Broker,
         tenants: Tenants,
         permissions: Permissions,
         labels: NamespaceLabels,
         exchanges: Exchanges,
     ) -> None:
-        self._broker = broker
         self._tenants = tenants
         self._permissions = permissions
         self._labels = labels
