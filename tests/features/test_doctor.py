@@ -90,14 +90,11 @@ async def site(tmp_path) -> AsyncIterator[Site]:
             await client.close()
 
 
-def fault(first_line: str, *, fixed_by_command: bool = False, quick: bool = False):
+def fault(first_line: str, *, fixed_by_command: bool = False):
     """Register a function that causes a fault. Doctor must name the topic to show a note."""
 
     def register(seed):
-        marks = () if quick else pytest.mark.extended
-        FAULTS.append(
-            pytest.param(seed, first_line, fixed_by_command, id=seed.__name__, marks=marks)
-        )
+        FAULTS.append(pytest.param(seed, first_line, fixed_by_command, id=seed.__name__))
 
     return register
 
@@ -107,7 +104,7 @@ async def one_bookie_down(site):
     await site.cluster.kill("bookie-2")
 
 
-@fault("critical: bookie bookie-1 is down", quick=True)
+@fault("critical: bookie bookie-1 is down")
 async def every_copy_down(site):
     await site.client.admin.subscriptions.create(TOPIC, "billing")
     await site.publish()
@@ -147,7 +144,6 @@ async def quorum_larger_than_the_cluster(site):
 
 @fault(
     "critical: orders exceeds its backlog quota, because subscription 'billing' has no consumer",
-    quick=True,
 )
 async def backlog_quota(site):
     await site.client.admin.subscriptions.create(TOPIC, "billing")
@@ -155,7 +151,7 @@ async def backlog_quota(site):
     await site.set(backlog_quota_bytes=50, backlog_quota_policy="producer_hold")
 
 
-@fault("warning: subscription 'billing' of orders has no consumer", quick=True)
+@fault("warning: subscription 'billing' of orders has no consumer")
 async def dead_consumer_of_an_unloaded_topic(site):
     await site.client.admin.subscriptions.create(TOPIC, "billing")
     await site.publish()
