@@ -11,6 +11,8 @@ from magnetar import Consumer, ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument
 from tests.features.cluster import FeatureCluster, client_of, kill_owner
 
+pytestmark = pytest.mark.extended
+
 MESSAGES = 200
 
 
@@ -23,7 +25,6 @@ async def _take(consumer: Consumer, count: int) -> list[int]:
     return found
 
 
-@pytest.mark.extended
 async def test_each_member_gets_everything_and_goes_on_where_it_was(
     cluster: FeatureCluster, topic: str
 ) -> None:
@@ -59,7 +60,6 @@ async def test_a_member_needs_a_name(cluster: FeatureCluster, topic: str) -> Non
             await client.subscribe(topic, "caches", consumer_type=ConsumerType.Broadcast)
 
 
-@pytest.mark.extended
 async def test_in_a_cluster_each_message_goes_to_one_member(
     cluster: FeatureCluster, topic: str
 ) -> None:

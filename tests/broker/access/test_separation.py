@@ -16,6 +16,7 @@ from broker.settings import AccessSettings
 from magnetar import InitialPosition
 from magnetar.admin.transport import invoke
 from magnetar.errors import InvalidArgument, NotOwner, Unauthorized
+from magnetar.runtime.clock import SystemClock
 from magnetar.wire import admin_pb2 as pb
 from metadata.tenants import TenantRecord, TenantRepository
 from tests.broker.access.guarded import KEY, ORDERS, SECRET, access, bearer, client, get, prepare
@@ -113,7 +114,7 @@ def test_a_replication_role_needs_a_tenant(text, monkeypatch) -> None:
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
     settings = access(replication_roles=(text,))
     with pytest.raises(InvalidArgument, match=r"(?i)tenant"):
-        access_control(settings, None, None, "b1", None)
+        access_control(settings, None, None, "b1", SystemClock())
 
 
 @pytest.fixture

@@ -22,6 +22,8 @@ from magnetar.errors import (
 from magnetar.sync import THREAD, Client
 from magnetar.sync.producer import _log_unreported
 
+pytestmark = pytest.mark.extended
+
 WAIT_MS = 30_000
 EARLIEST = InitialPosition.Earliest
 each_kind = pytest.mark.parametrize("partitions", [0, 3])

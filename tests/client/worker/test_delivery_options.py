@@ -12,6 +12,8 @@ from magnetar.worker.outputs import Outputs
 from tests.client.one_message import send_one
 from tests.client.worker.jobs import drain
 
+pytestmark = pytest.mark.extended
+
 DUE = datetime(2999, 1, 1, tzinfo=UTC)
 
 

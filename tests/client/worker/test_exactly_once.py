@@ -19,6 +19,8 @@ from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import drain
 from tests.support.waiting import eventually
 
+pytestmark = pytest.mark.extended
+
 POISON = """
 import os, signal
 import magnetar
@@ -46,7 +48,6 @@ def copying(topic, **options):
     return app
 
 
-@pytest.mark.extended
 def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monkeypatch):
     monkeypatch.setattr("magnetar.worker.exactly_once.MAX_INPUTS", 50)
     app, sizes, attempt = App(), [], Publisher.attempt
@@ -74,7 +75,6 @@ def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monk
     assert app._listeners[0][1].handled == 400
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 @pytest.mark.parametrize("how", ["aborted", "unknown"])
 def test_a_failed_commit_repeats_no_result(url, client, topic, monkeypatch, kind, how):
@@ -138,7 +138,6 @@ def test_an_input_that_is_redelivered_while_it_waits_has_one_result(
     assert by_key(client, f"{topic}-out") == expected(2)
 
 
-@pytest.mark.extended
 def test_inputs_do_not_fail_while_results_are_refused(url, client, topic, caplog):
     app, out = copying(topic, dead_letter_policy=DeadLetterPolicy(1)), f"{topic}-out"
     fill(client, topic, 1)
@@ -156,7 +155,6 @@ def test_inputs_do_not_fail_while_results_are_refused(url, client, topic, caplog
     assert by_key(client, out) == expected(40)
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize(
     ("result", "reason"),
     [
@@ -239,7 +237,6 @@ def test_an_invalid_declaration_is_refused(topics, options, problem):
         App().function(topics, "s", **{"output": "out", "exactly_once": True, **options})
 
 
-@pytest.mark.extended
 def test_an_input_that_kills_the_worker_is_the_only_dead_letter(tmp_path, url, client, topic):
     folder = Folder(tmp_path, POISON, url, topic)
     client.admin.policies.set({"consumer_return_ms": 300}, namespace=topic.rpartition("/")[0])

@@ -11,6 +11,8 @@ from magnetar.dead_letter import REASON
 from magnetar.sending.send_options import BinaryKey
 from tests.client.worker.jobs import Job, drain
 
+pytestmark = pytest.mark.extended
+
 KEY = (200).to_bytes(8)
 
 
@@ -33,7 +35,6 @@ def results(client, topic: str, count: int) -> list[Message]:
     return found
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("exactly_once", [False, True])
 @pytest.mark.parametrize("function", [of_text, of_job, of_message])
 def test_binary_keys_and_tombstones_are_passed_on(url, client, topic, function, exactly_once):

@@ -14,6 +14,8 @@ from magnetar.worker.signatures import result_schema_of
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import Job, drain
 
+pytestmark = pytest.mark.extended
+
 __all__ = ["AsyncIterator", "Iterator", "Output"]  # for the annotations in strings
 
 

@@ -31,6 +31,8 @@ from serverlib.runtime.s3_store import Bucket, S3Store
 from tests.memory_objects import MemoryObjects
 from tests.s3_server import KEYS
 
+pytestmark = pytest.mark.extended
+
 MIB = 1 << 20
 
 
@@ -191,7 +193,6 @@ async def test_an_error_leaves_out_a_token_that_the_response_repeats(s3):
     assert "the-token" not in str(raised.value) and raised.value.__suppress_context__
 
 
-@pytest.mark.extended
 async def test_a_request_is_repeated_after_a_servers_error(s3):
     store = s3.store(s3.new_bucket())
     s3.on_request = lambda _: ("503 Slow Down", "") if len(s3.requests) == 1 else None
@@ -244,7 +245,6 @@ async def test_checksums_are_sent_only_while_the_bucket_asks_for_them(s3):
     assert await listed(store, "a") == {"a/plain": 2, "a/small": 1, "a/large": 6 * MIB}
 
 
-@pytest.mark.extended
 async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):
     monkeypatch.setattr(s3_store, "ABORT_TIMEOUT_S", 60)
     bucket = s3.new_bucket()
@@ -254,7 +254,6 @@ async def test_a_cancelled_put_aborts_its_multipart_upload(s3, monkeypatch):
     assert "uploads" in s3.requests[0]["QUERY_STRING"] and s3.unfinished_uploads(bucket) == 0
 
 
-@pytest.mark.extended
 async def test_a_put_reads_only_two_requests_ahead_of_the_bucket(s3):
     bucket, read, responding = s3.new_bucket(), 0, threading.Event()
     arrived, loop = asyncio.Semaphore(0), asyncio.get_running_loop()
@@ -282,7 +281,6 @@ async def test_a_put_reads_only_two_requests_ahead_of_the_bucket(s3):
     assert read <= 12 and s3.unfinished_uploads(bucket) == 0
 
 
-@pytest.mark.extended
 async def test_the_parts_of_a_very_large_object_are_larger(s3):
     store = s3.store(s3.new_bucket())
 
@@ -363,7 +361,6 @@ async def test_a_put_that_is_cancelled_while_it_creates_its_file_keeps_none(tmp_
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.extended
 def test_a_process_exits_only_after_the_thread_that_delivered_a_result(s3):
     program = """if True:
         import asyncio, atexit, sys, threading, time
@@ -394,7 +391,6 @@ def test_a_process_exits_only_after_the_thread_that_delivered_a_result(s3):
     assert (done.returncode, done.stdout) == (0, "returned\n"), done.stderr
 
 
-@pytest.mark.extended
 def test_a_process_exits_while_its_folder_hangs(tmp_path):
     program = """if True:
         import asyncio, os, pathlib

@@ -22,6 +22,8 @@ from broker.settings import BalanceLimits
 from magnetar.admin.values import BrokerLoad, PartitionLoad
 from magnetar.murmur3 import murmur3_32
 
+pytestmark = pytest.mark.extended
+
 TOPIC = "persistent://public/default/orders"
 CAPACITY = 100_000
 LIMITS = BalanceLimits(grow_delay_s=20, shrink_delay_s=200)

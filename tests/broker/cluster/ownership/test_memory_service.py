@@ -14,6 +14,7 @@ from broker.cluster.ownership.ownership import ProbeResult
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from magnetar.cli.app import app
 from magnetar.errors import NotSupported, OperationTimeout
+from tests.broker.administered import admin_served
 from tests.broker.served import Served, served
 from tests.broker.world import World, world
 from tests.support.waiting import eventually
@@ -147,7 +148,7 @@ async def test_it_goes_on_at_the_next_broker_when_the_first_dies() -> None:
 
 
 async def test_the_command_line_takes_the_full_name() -> None:
-    async with world() as made, served(made) as broker, Client(broker.url) as client:
+    async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
         consumer = await client.subscribe(TOPIC, "s")
 
         command = ["produce", TOPIC, "-m", "x", "--url", broker.url]

@@ -1,8 +1,12 @@
 """Pulsar's producers, while other connections hold the broker's memory."""
 
+import pytest
+
 from tests.broker.protocols.pulsar.connecting import TOPIC, broker
 from tests.broker.protocols.pulsar.raw import connected
 from tests.support.waiting import eventually
+
+pytestmark = pytest.mark.extended
 
 
 async def test_a_connection_with_a_blocked_producer_is_read_again_once_there_is_room(monkeypatch):

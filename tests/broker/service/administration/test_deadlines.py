@@ -137,6 +137,7 @@ async def test_messages_leave_the_disks_when_their_time_ends(alone, kind):
     # A queue asks the topic of the exchanges for its rules, perhaps before the scan has ended.
     assert await visited(alone, after_hours=0.2) - {"__exchanges"} == {"t"}
     assert not (await record_of(alone, "t")).ledgers
+    await restart(alone)
     assert not await visited(alone, after_hours=1_000)
 
 

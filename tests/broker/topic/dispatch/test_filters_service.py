@@ -16,6 +16,7 @@ from magnetar.cli.app import app
 from magnetar.errors import ConsumerBusy, InvalidArgument, NotSupported, OperationTimeout
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
+from tests.broker.administered import admin_served
 from tests.broker.served import served
 from tests.broker.world import world
 from tests.support.waiting import eventually
@@ -185,7 +186,7 @@ async def test_the_blocking_sdk_and_the_command_line() -> None:
             message = consumer.receive(5_000)
             assert (message.data, message.tag) == (b"4", "C")
 
-    async with world() as made, served(made) as broker:
+    async with world() as made, admin_served(made) as broker:
         await asyncio.get_running_loop().run_in_executor(None, work, broker.url)
         await eventually(
             lambda: (

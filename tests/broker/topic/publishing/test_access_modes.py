@@ -10,6 +10,7 @@ from typer.testing import CliRunner, Result
 from magnetar import Client, InitialPosition, Producer, ProducerAccessMode, sync
 from magnetar.cli.app import app
 from magnetar.errors import ConnectionFailed, OperationTimeout, ProducerBusy, ProducerFenced
+from tests.broker.administered import admin_served
 from tests.broker.served import Served, served
 from tests.broker.world import world
 from tests.support.waiting import eventually
@@ -189,7 +190,7 @@ async def test_programs_without_a_loop_have_them_too() -> None:
 
 @pytest.mark.extended
 async def test_the_command_line_names_the_modes() -> None:
-    async with world() as made, served(made) as broker, Client(broker.url) as client:
+    async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
 
         async def produce(mode: str) -> Result:
             command = ["produce", "orders", "-m", "x", "--access-mode", mode, "--url", broker.url]
