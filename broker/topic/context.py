@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from broker.settings import BrokerLimits
@@ -16,7 +16,7 @@ from broker.topic.rates.tenant_quota import TenantQuotas
 from broker.topic.replication.replica import Site
 from broker.topic.retention.offloader import OffloadContext
 from broker.topic.schedule.memory import ScheduleMemory
-from broker.topic.subscriptions.write_timer import WriteTimer
+from broker.topic.subscriptions.write_timer import WriteTimer, collect_timers
 from magnetar.runtime.clock import Clock
 
 
@@ -30,6 +30,7 @@ class TopicContext:
     counters: TopicCounters
     turn: PublishTurn
     write_timer: WriteTimer = field(default_factory=WriteTimer)
+    collect_timers: Iterator[WriteTimer] = field(default_factory=collect_timers)
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
     compaction: CompactionContext

@@ -26,6 +26,7 @@ from broker.topic.dead_letter_targets import DeadLetterTargets
 from broker.topic.deadlines import Deadlines
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.guard import DispatchGuard
+from broker.topic.dispatch.new_entries import LogEnd
 from broker.topic.dispatch.throttle import topic_limit
 from broker.topic.feature import TopicFeature, TopicFeatures
 from broker.topic.fetching.fetcher import Fetcher
@@ -130,8 +131,8 @@ class Topic:
         self._limits = limits
         self._clock = clock
         self.dispatch_guard = DispatchGuard(context.gate, self.wake_dispatch)
-        self._site = context.site
-        self._counters = counters
+        self._log_end = LogEnd(log, self.dispatch_guard, clock)
+        self._site, self._counters = context.site, counters
         self._on_closed = on_closed
         self._tenant_quotas = context.tenant_quotas
         self.tenant_quota = context.tenant_quotas.join(TopicName.parse(name), self)
@@ -144,7 +145,7 @@ class Topic:
         self.features = TopicFeatures(
             context.features, lambda feature: creators[feature](self), self.refuse_if_closing
         )
-        self.write_timer = context.write_timer
+        self.write_timer, self.collect_timer = context.write_timer, next(context.collect_timers)
         self.subscribing = Subscribing(self, limits, clock)
         self.state = TopicState(log, self.features, context, self.subscribing.restored, self.fail)
         self.level = context.level
@@ -606,10 +607,11 @@ class Topic:
         self._wake_readers()
 
     def _offer_new_entries(self) -> None:
-        """Run the passes of all subscriptions, one after the other, while the entries are hot."""
+        """Serve all subscriptions, one after the other, while the entries are hot."""
+        new = self._log_end.advance()
         for subscription in [*self.subscribing.served]:
             try:
-                subscription.offer_new_entries()
+                subscription.offer_new_entries(new)
             except Exception as error:  # a fault of one must not stop the others
                 report_exception(error)
 

@@ -594,6 +594,53 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
+        "follower_skips_entries",
+        "M25: a follower gets the newest entries although it lacks earlier ones",
+        (
+            "broker/topic/dispatch/dispatcher.py",
+            "if not (self._is_scheduled or self.is_paused or self._can_proceed()):",
+            "if not (self._is_scheduled or self.is_paused):",
+        ),
+        (
+            "broker/topic/log/log_reader.py",
+            "self._entry_id + 1 != run.entry_id + start or self._ledger_id != run.ledger_id:\n"
+            "            return False\n",
+            "True:\n"
+            "            self._ledger_id = run.ledger_id\n"
+            "            self._entry_id = run.entry_id + start - 1\n",
+        ),
+        workload="pulsar",
+    ),
+    _mutant(
+        "followed_entries_not_in_flight",
+        "M25: the entries that a follower gets are not redelivered when it leaves",
+        (
+            "broker/topic/dispatch/sender.py",
+            "self.outstanding.sent_new(new, consumer, progress.abort_epoch)",
+            "pass",
+        ),
+        workload="pulsar",
+    ),
+    _mutant(
+        "collected_applied_after_seek",
+        "M26: acknowledgements that were collected before a seek skip messages after it",
+        (
+            "broker/topic/subscriptions/subscription.py",
+            "        self.apply_collected()\n        if self.cleared is not None and not to_end:",
+            "        if self.cleared is not None and not to_end:",
+        ),
+    ),
+    _mutant(
+        "acknowledgement_read_across_seek",
+        "M26: an acknowledgement whose entry must be read counts after a seek in the same turn",
+        (
+            "broker/topic/subscriptions/acknowledging.py",
+            "        for acknowledge, position in requested:\n            try:\n",
+            "        epoch = self._progress.epoch\n"
+            "        for acknowledge, position in requested:\n            try:\n",
+        ),
+    ),
+    _mutant(
         "checkpoint_before_its_group",
         "I6: a checkpoint covers a group of entries, but lacks their sequence ids",
         (

@@ -1,12 +1,16 @@
 """The mutants that seeds reach too seldom, each with an ordinary test that fails with it."""
 
 TESTS = {
+    "acknowledgement_read_across_seek": "tests/broker/topic/dispatch/test_following.py"
+    "::test_an_event_has_the_same_outcome[exclusive-seek]",
     "backup_misses_changed_nodes": "tests/broker/test_backups.py"
     "::test_a_backup_has_the_ledgers_and_topics_that_begin_just_before_its_pause",
     "backup_pauses_no_confirmation": "tests/broker/test_backups.py"
     "::test_a_pause_ends_by_itself_and_is_then_not_confirmed",
     "backup_reuses_damaged_segment": "tests/broker/test_backup_damage.py"
     "::test_unknown_damage_does_not_cost_the_last_intact_backup",
+    "collected_applied_after_seek": "tests/broker/topic/dispatch/test_following.py"
+    "::test_an_event_has_the_same_outcome[exclusive-seek]",
     "dead_letter_acknowledged_before_stored": "tests/broker/topic/forwarding"
     "/test_forwarding_faults.py::test_every_dead_letter_arrives_once_and_in_order[0]",
     "decommission_does_not_wait": "tests/server/tools/test_tools.py"

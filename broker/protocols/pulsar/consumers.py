@@ -698,6 +698,7 @@ class Consumer:
         )
 
     async def send_stats(self, session: ConsumerSession, request: pb.GetConsumerStats) -> None:
+        backlog = session.backlog_messages  # this also brings `unacknowledged` up to date
         self._client.send(
             "consumer_stats",
             request_id=request.request_id,
@@ -706,7 +707,7 @@ class Consumer:
             unacknowledged=session.unacknowledged,
             address=str(self._client.address),
             type=TYPES[SubscriptionKind(self._request.type)],
-            backlog=session.backlog_messages,
+            backlog=backlog,
         )
 
     # --- ending

@@ -11,6 +11,7 @@ What other packages use:
 - `view`: answers the questions about their state, and derives the statistics.
 - `consumer_session`, `consumer`: one consumer as its handler sees it, and as dispatch does.
 - `run_delivery`: several whole entries, which a handler encodes once for all subscriptions.
+- `new_entries`: finds the entries that the topic offers to all followers of its log.
 - `host`, `dead_letter_port`: what dispatch needs from its subscription.
 - `mode`: the delivery rules that follow from the subscription's type.
 - `failure`: the ways in which a message returns.
@@ -31,6 +32,7 @@ The state, without I/O:
 The work:
 
 - `plain_pass`, `ordered_pass`: a pass without and with key ordering.
+- `following`: sends new entries on a credit, without a pass.
 - `next_run`: finds the new entries that need no decision of their own.
 - `sender`: sends a run, or a part of one entry.
 - `capacity`: applies permits and limits.

@@ -95,6 +95,11 @@ class Capacity:
             return 0
         return capacity if capacity < consumer.permits else consumer.permits
 
+    def credit_of(self, consumer: Consumer) -> int:
+        """Return how many more messages in flight may reach a limit. Permits do not count."""
+        own = self._consumer_bound - consumer.unacknowledged
+        return min(own, self.fresh(), self.free_entries())
+
     def is_writable(self, consumer: Consumer) -> bool:
         """Return whether the consumer's connection accepts more bytes."""
         backlog_bytes = consumer.outgoing_bytes + consumer.backlog_bytes()

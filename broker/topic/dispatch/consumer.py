@@ -128,6 +128,12 @@ class Consumer:
         if self.outgoing_bytes >= self._frame_bytes:
             self.flush()
 
+    def deliver(self, delivery: RunDelivery) -> None:
+        """Like `offer` and `flush`, outside of a pass."""
+        self.permits -= delivery.messages
+        self.delivered_messages += delivery.messages
+        self._deliver([delivery])
+
     def flush(self) -> None:
         """Pass the collected deliveries to the stream."""
         if outgoing := self._outgoing:

@@ -23,7 +23,7 @@ from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.view import DispatchView
 from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.on_done import OnDone
-from broker.topic.state.cursor import full_mask
+from broker.topic.state.cursor import Cursor, full_mask
 from broker.topic.state.progress import Progress
 from ledger.position import Position
 from magnetar.errors import (
@@ -47,9 +47,14 @@ class ConsumerHost(Protocol):
 
     name: str
     dispatcher: Dispatcher[ConsumerSession]
-    view: DispatchView
     consumed_log: ConsumedLog
     progress: Progress
+
+    @property
+    def cursor(self) -> Cursor: ...
+
+    @property
+    def view(self) -> DispatchView: ...
 
     @property
     def topic_name(self) -> str: ...
@@ -77,6 +82,16 @@ class ConsumerHost(Protocol):
         *,
         is_awaited: bool = True,
     ) -> None: ...
+
+    def collect(
+        self,
+        session: ConsumerSession,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
+        on_done: OnDone,
+    ) -> bool: ...
+
+    def apply_collected(self) -> None: ...
 
     def write_acknowledgements(self) -> None: ...
 
@@ -204,7 +219,7 @@ class ConsumerSession(Consumer):
 
     def has_entry(self, key: EntryKey) -> bool:
         """Return whether a message of this entry is in flight to the consumer."""
-        return bool(self._view.mask_in_flight(key, self))
+        return bool(self._subscription.view.mask_in_flight(key, self))
 
     def revoke_permits(self) -> None:
         """Send no more messages until `add_permits` is called."""
@@ -236,12 +251,12 @@ class ConsumerSession(Consumer):
     ) -> None:
         """Acknowledge messages. `on_done` is called once the acknowledgement is durable.
 
-        Unless a client awaits that, the write may wait up to 100 ms for further acknowledgements.
+        Unless a client awaits that, the write may wait up to a second for further ones (M4).
         """
         if self.closed:
             on_done(AlreadyClosed("the consumer is closed; its messages will be redelivered"))
-            return
-        self._subscription.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
+        elif is_awaited or not self._subscription.collect(self, individual, cumulative, on_done):
+            self._subscription.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
 
     def write_acknowledgements(self) -> None:
         """Begin to write the acknowledgements that nobody has awaited so far."""
@@ -288,7 +303,7 @@ class ConsumerSession(Consumer):
 
     def redeliver_all(self, *, counted: bool) -> bool:
         """Redeliver all that this consumer has. Return False if the broker has not tracked it."""
-        keys = self._view.entries_in_flight(self)
+        keys = self._subscription.view.entries_in_flight(self)
         self.negative([MessagePosition(*key) for key in keys], counted=counted)
         self._subscription.start_again(self)
         return not self._view.has_untracked
@@ -298,7 +313,7 @@ class ConsumerSession(Consumer):
         if not self._view.mode.cumulative:
             return []
         last_key = last.ledger_id, last.entry_id
-        keys = self._view.entries_in_flight(self)
+        keys = self._subscription.view.entries_in_flight(self)
         found = [MessagePosition(*key) for key in keys if key < last_key]
         if self.has_entry(last_key) and (span := self._view.span_of(last_key)) is not None:
             with suppress(InvalidArgument):
@@ -308,7 +323,7 @@ class ConsumerSession(Consumer):
 
     def are_acknowledged(self, first_ordinal: int, mask: int) -> bool:
         """Return whether the subscription has acknowledged all these messages of an entry."""
-        return not mask & ~self._subscription.progress.cursor.mask(first_ordinal, mask.bit_length())
+        return not mask & ~self._subscription.cursor.mask(first_ordinal, mask.bit_length())
 
     @property
     def partly_acknowledged(self) -> Mapping[int, int]:
@@ -317,7 +332,7 @@ class ConsumerSession(Consumer):
 
     def is_tracked(self, key: EntryKey) -> bool:
         """Return whether an entry has messages that wait, or are in flight to any consumer."""
-        return self._view.span_of(key) is not None
+        return self._subscription.view.span_of(key) is not None
 
     def is_divided(self, key: EntryKey) -> bool:
         """Return whether several consumers have messages of an entry."""
@@ -388,7 +403,7 @@ class ConsumerSession(Consumer):
     @property
     def first_unacknowledged(self) -> int:
         """The ordinal of the subscription's first unacknowledged message."""
-        return self._subscription.progress.cursor.floor
+        return self._subscription.cursor.floor
 
     async def unsubscribe(self) -> None:
         """Delete the subscription and its cursor. Raises ConsumerBusy if it has other consumers."""
@@ -405,6 +420,7 @@ class ConsumerSession(Consumer):
             self.closed = True
             free_when_unused(self)
             self._outgoing.clear()
+            self._subscription.apply_collected()
             if self.reports_begun or not counted:
                 self._dispatcher.take_back_unused(self, masks_by_entry(in_progress))
             self._subscription.detach(self)

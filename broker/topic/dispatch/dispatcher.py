@@ -2,7 +2,7 @@
 
 Within a priority, redeliveries go first, in log order, then new messages. The `Mode` decides how
 consumers share them. Dispatch runs in *passes*: it sends up to `PASS_BYTES`, and then yields to the
-event loop.
+event loop. A consumer at the end of the log *follows* it without passes.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.entry_cache import EntryCache
 from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.failure import Failure
+from broker.topic.dispatch.following import Following
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.mode import Mode
 from broker.topic.dispatch.ordered_pass import OrderedPass
@@ -94,6 +95,7 @@ class Dispatcher(Generic[C]):
             tracked=bool(host.name),
         )
         self._partly_sent = PartlySentEntries(self._sender, clock, self.schedule)
+        self.following = Following(self._sender)
         self.consumers: list[C] = []
         self.traffic = self._sender.traffic
         self.view = DispatchView(self._sender, self._partly_sent, self.consumers)
@@ -162,6 +164,7 @@ class Dispatcher(Generic[C]):
             self._picker.offer(consumer)
 
     def pause(self) -> None:
+        self.following.consumer = None
         self.is_paused = True
 
     def pause_for_seek(self) -> None:
@@ -188,6 +191,7 @@ class Dispatcher(Generic[C]):
         free_when_unused(self, self._sender)
 
     def _clear(self) -> None:
+        self.following.consumer = None
         self._needs_pass_anyway = True
         self._outstanding.clear()
         self._outcomes.stop_timer()
@@ -216,6 +220,7 @@ class Dispatcher(Generic[C]):
 
     def schedule(self) -> None:
         """Schedule a pass for the next turn, unless one is already scheduled."""
+        self.following.consumer = None
         if not self._is_scheduled and self.consumers and not self.is_paused:
             self._is_scheduled = True
             asyncio.get_running_loop().call_soon(self._run_scheduled)
@@ -244,9 +249,10 @@ class Dispatcher(Generic[C]):
             self.activity.wake()
 
     def _can_proceed(self) -> bool:
-        return (
-            self._needs_pass_anyway or self._outstanding.has_undelivered or not self._reader.at_end
-        )
+        if self._needs_pass_anyway or self._outstanding.has_undelivered:
+            return True
+        # The topic is about to offer the entries that a follower lacks.
+        return self.following.consumer is None and not self._reader.at_end
 
     def _run_scheduled(self) -> None:
         self._is_scheduled = False
@@ -257,6 +263,9 @@ class Dispatcher(Generic[C]):
         if self._is_running:
             self.schedule()
             return
+        if not self.is_paused:
+            self._host.apply_collected()
+        self.following.consumer = None
         self.activity.wake()  # the waiting tasks run after this pass
         self._needs_pass_anyway = True
         if self.is_paused:
@@ -282,6 +291,8 @@ class Dispatcher(Generic[C]):
             self.schedule()
         else:
             self._needs_pass_anyway = self._host.pass_ended() or self._picker.switching
+            if not (self._is_scheduled or self.is_paused or self._can_proceed()):
+                self.following.begin(len(self.consumers))
 
     def _wake_in(self, seconds: float) -> None:
         if self._timer is None:
@@ -311,6 +322,7 @@ class Dispatcher(Generic[C]):
         self._picker.join(consumer)
 
     def _add(self, consumer: C) -> None:
+        self.following.consumer = None
         self.consumers.append(consumer)
         self._sender.count_consumer(consumer, 1)
         self._outstanding.join(consumer)

@@ -39,6 +39,9 @@ class DispatchHost(FilterHost, Protocol):
     @property
     def dead_letters(self) -> DeadLetters: ...
 
+    def apply_collected(self) -> None:
+        """Apply the acknowledgements that were collected while a consumer followed the log."""
+
     def may_dispatch(self) -> bool: ...
 
     def pass_ended(self) -> bool:

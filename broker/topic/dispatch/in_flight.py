@@ -15,6 +15,7 @@ from typing import NamedTuple
 from broker.api.requests import EntryIds, EntryKey, MessagePosition
 from broker.topic.dispatch.consumer import Consumer
 from broker.topic.dispatch.masks import set_bits
+from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.log.run import MAX_ENTRIES, MAX_MESSAGES
 from magnetar.errors import InvalidArgument
 
@@ -321,6 +322,31 @@ class InFlight:
         run.mask |= added
         self.entries += run.count_entries()
         return run, shift
+
+    def extend(self, new: NewEntries, consumer: Consumer, abort_epoch: int) -> bool:
+        """Like `add`, if these entries continue the consumer's part of the last run, and fit."""
+        if not self._runs:
+            return False
+        run = self._runs[-1]
+        ordinals = run.ordinals
+        shift = new.first_ordinal - run.first_ordinal
+        if ordinals[-1] != new.first_ordinal or run.ledger_id != new.stretch[0].ledger_id:
+            return False
+        if len(ordinals) > MAX_ENTRIES or shift >= MAX_MESSAGES:
+            return False
+        if run.abort_epoch != abort_epoch or consumer not in run.masks:
+            return False
+        messages = new.messages
+        entries = len(new.ends)
+        added = (1 << messages) - 1 << shift
+        ordinals += new.ends
+        run.mask |= added
+        run.masks[consumer] |= added
+        run.entries_in_flight += entries
+        consumer.unacknowledged += messages
+        self.entries += entries
+        self.messages += messages
+        return True
 
     def _run_for(self, key: EntryKey, ordinals: array[int], abort_epoch: int) -> InFlightRun:
         """Return the run that has these entries, after extending or inserting one if necessary."""

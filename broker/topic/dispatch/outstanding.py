@@ -17,6 +17,7 @@ from broker.topic.dispatch.in_flight import Attempt, InFlight, InFlightEntry, In
 from broker.topic.dispatch.key_order import KeyOrder, KeyState, Routed
 from broker.topic.dispatch.masks import in_order
 from broker.topic.dispatch.mode import Mode
+from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.dispatch.range_slots import RangeSlots
 from broker.topic.dispatch.waiting import Wait, Waiting, WaitingEntry, WaitingPart
 from broker.topic.log.chunk_positions import chunk_in
@@ -281,6 +282,14 @@ class Outstanding:
         run, start, end = stretch
         key = run.ledger_id, run.entry_id + start
         self._add(key, run.ordinals[start : end + 1], keys, masks, attempt)
+
+    def sent_new(self, new: NewEntries, consumer: Consumer, abort_epoch: int) -> None:
+        """Like `sent`, if one consumer got all these entries, and keys do not matter."""
+        if not self.in_flight.extend(new, consumer, abort_epoch):
+            masks = {consumer: full_mask(new.messages)}
+            self.sent(new.stretch, None, masks, Attempt(0, "", abort_epoch))
+        elif new.ends[-1] > self.sent_end:
+            self.sent_end = new.ends[-1]
 
     def sent_part(
         self, entry: StoredEntry, keys: Keys | None, consumer: Consumer, mask: int, attempt: Attempt

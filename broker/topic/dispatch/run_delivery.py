@@ -28,7 +28,8 @@ class RunDelivery:
     def encoded(self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]) -> list[T]:
         """Return the encoding of each entry. `form` must name all that `encode` depends on.
 
-        `encode` returns an item for each entry, and the memory that they use.
+        `encode` returns an item for each entry, and the memory that they use. The caller must not
+        change the result.
         """
         run, start, end = self.stretch
         items = run.derived(form, start, end, encode)

@@ -16,6 +16,7 @@ from broker.topic.dispatch.entry_cache import EntryCache
 from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.host import DispatchHost
 from broker.topic.dispatch.in_flight import Attempt, Keys
+from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.dispatch.outcomes import OutcomeHandler
 from broker.topic.dispatch.outstanding import Outstanding, Piece
 from broker.topic.dispatch.picker import ConsumerPicker
@@ -44,7 +45,7 @@ EXPIRED_COST_BYTES: Final = 1_000
 
 
 class Sender:
-    """Sends messages to consumers on behalf of `PlainPass` and `OrderedPass`.
+    """Sends messages to consumers on behalf of `PlainPass`, `OrderedPass` and `Following`.
 
     If `tracked` is false, sent messages are not recorded as in flight.
     """
@@ -190,6 +191,19 @@ class Sender:
             times_ms = [run.times_ms[place] for place in sorted(sent)]
         self.budget -= (end - start) * ENTRY_COST_BYTES
         self._count(sent_messages, sent_bytes, times_ms)
+
+    def send_new(self, new: NewEntries, consumer: Consumer) -> None:
+        """Like a pass that sends these entries as one run. The reader has already skipped them."""
+        progress = self.progress
+        self.chunk_tracker.read_until_ms = new.times_ms[-1]
+        self._now_ms = new.now_ms
+        if self._tracked:
+            self.outstanding.sent_new(new, consumer, progress.abort_epoch)
+        self._count(new.messages, new.size_bytes, new.times_ms)
+        if progress.epoch:
+            consumer.deliver(RunDelivery(new.stretch, new.places, new.messages, progress.epoch))
+        else:
+            consumer.deliver(new)
 
     def _count(self, messages: int, size_bytes: int, appended_ms: Sequence[int]) -> None:
         """Update the budget and the metrics. `appended_ms` has the times of first deliveries."""

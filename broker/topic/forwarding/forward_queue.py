@@ -82,9 +82,11 @@ class QueueHost(Protocol):
 
     name: str
     durable: bool
-    cursor: Cursor
     forward_plans: dict[str, ForwardPlanned]
     """For each target topic, the record of the last batch, while its arrival is unconfirmed."""
+
+    @property
+    def cursor(self) -> Cursor: ...
 
     @property
     def epoch(self) -> int: ...

@@ -42,7 +42,8 @@ dispatch budget is charged.
 class FilterHost(Protocol):
     """The members of `Subscription` that `FilteredLog` uses."""
 
-    cursor: Cursor
+    @property
+    def cursor(self) -> Cursor: ...
 
     def acknowledge_skipped(self, entry: StoredEntry, mask: int) -> None:
         """Acknowledge messages that the filter rejected."""
@@ -138,6 +139,13 @@ class FilteredLog:
         """Advance past the first entries of `upcoming`."""
         self._reader.skip(run, end)
         self._end_ordinal = run.ordinals[end]
+
+    def skip_if_next(self, stretch: Stretch) -> bool:
+        """Like `LogReader.skip_if_next`, but False if there is a filter."""
+        if self.filter is not None or not self._reader.skip_if_next(stretch):
+            return False
+        self._end_ordinal = stretch[0].ordinals[stretch[2]]
+        return True
 
     @property
     def wanted_tags(self) -> frozenset[str]:

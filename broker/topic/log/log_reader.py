@@ -172,6 +172,16 @@ class LogReader:
         if self._task is None and self._buffered_bytes < self._refill_bytes:
             self._read_after(newest.ledger_id, newest.entry_id)
 
+    def skip_if_next(self, stretch: Stretch) -> bool:
+        """Advance past entries of the tail cache, if `next` would return all of them first."""
+        run, start, end = stretch
+        if self._entry_id + 1 != run.entry_id + start or self._ledger_id != run.ledger_id:
+            return False
+        if self._buffer or self._task is not None or self.limit != NO_LIMIT:
+            return False
+        self._entry_id += end - start
+        return True
+
     def _count_buffer(self) -> None:
         self._memory_bytes = sum([run.memory_bytes for run in self._buffer])
         self._read_ahead.hold(self.log.tenant, self, self._memory_bytes)

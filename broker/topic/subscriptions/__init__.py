@@ -5,8 +5,9 @@ Delivery itself is in `broker.topic.dispatch`.
 - `subscription`: the `Subscription` class. Most other modules here are its helpers.
 - `host`: what the helpers need from `Subscription`.
 - `acknowledging`: applies acknowledgements.
+- `collected`: the acknowledgements of a follower that nobody awaits, until they are applied.
 - `progress_writer`: makes acknowledgements and failures durable.
-- `write_timer`: begins the writes that nobody awaits, for all subscriptions together.
+- `write_timer`: applies and writes what nobody awaits, for many subscriptions together.
 - `redelivering`: applies negative acknowledgements.
 - `positioning`: starts dispatch at the cursor, and finds the target of a seek.
 - `queue_operations`: what a queue asks of its subscription.

@@ -27,7 +27,7 @@ class Aborts:
     def __init__(self, subscription: HelperHost) -> None:
         self._subscription = subscription
         self._dispatcher = subscription.dispatcher
-        self._view = subscription.view
+        self._view = subscription.dispatcher.view
         self._progress = subscription.progress
 
     # --- aborting

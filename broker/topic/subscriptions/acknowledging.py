@@ -1,7 +1,8 @@
 """Applies a subscription's acknowledgements to its `Progress`, and ends their delivery.
 
 An acknowledgement changes the cursor at once, so that the message is not sent again. It is
-confirmed once `ProgressWriter` has stored it.
+confirmed once `ProgressWriter` has stored it. Only while nothing can be sent again, because its
+consumer follows the log, one that nobody awaits may first be collected (M26).
 """
 
 from __future__ import annotations
@@ -18,8 +19,10 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.on_done import OnDone
 from broker.topic.state.encrypted_batches import MAX_MESSAGES
 from broker.topic.subscriptions.aborts import Aborts
+from broker.topic.subscriptions.collected import MAX_COLLECTED, Collected
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.progress_writer import ProgressWriter
+from broker.topic.subscriptions.write_timer import WriteTimer
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.runtime.clock import Clock
 from serverlib.pending_futures import PendingFutures
@@ -41,6 +44,7 @@ class Acknowledging:
         *,
         aborts: Aborts,
         writer: ProgressWriter,
+        timer: WriteTimer,
         log: TopicLog,
         limits: BrokerLimits,
         clock: Clock,
@@ -48,9 +52,11 @@ class Acknowledging:
         self._subscription = subscription
         self._progress = subscription.progress
         self._dispatcher = subscription.dispatcher
-        self._view = subscription.view
+        self._view = subscription.dispatcher.view
         self._aborts = aborts
         self._writer = writer
+        self._timer = timer
+        self._collected: Collected | None = None
         self._log = log
         self._limits = limits
         self._clock = clock
@@ -80,7 +86,63 @@ class Acknowledging:
                 )
             )
             return
+        self.apply_collected()
         self.last_acknowledged_ms = self._clock.wall_ms()
+        self._apply(individual, cumulative, on_done, is_awaited=is_awaited)
+
+    def collect(
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
+        on_done: OnDone,
+    ) -> bool:
+        """Keep an acknowledgement for `apply_collected`. Return False if it must be applied now.
+
+        Only stored, whole entries are collected, so that waiting cannot change their meaning.
+        """
+        if cumulative is None and type(individual) is EntryIds:
+            ledger_id = individual.ledger_id
+            entry_ids = individual.entry_ids
+            last = self._log.last_position
+            if not 0 < len(entry_ids) <= min(MAX_COLLECTED, self._limits.acknowledge_positions):
+                return False
+            if (ledger_id, max(entry_ids)) > (last.ledger_id, last.entry_id):
+                return False
+        elif cumulative is not None and not individual:
+            ledger_id = cumulative.ledger_id
+            entry_ids = [cumulative.entry_id]
+            key = ledger_id, cumulative.entry_id
+            if cumulative != MessagePosition(*key) or not self._view.mask_in_flight(key):
+                return False
+            if self._progress.aborted or self._progress.counts.pending:
+                return False  # a later one may leave out what this one covers (X8)
+        else:
+            return False
+        if self._collected is None or not self._collected.has_room(ledger_id, len(entry_ids)):
+            self.apply_collected()
+            self._collected = Collected(ledger_id)
+            self._timer.add(self.apply_collected)
+        self._collected.add(entry_ids, on_done, is_cumulative=cumulative is not None)
+        self.last_acknowledged_ms = self._clock.wall_ms()
+        return True
+
+    def apply_collected(self) -> None:
+        """Apply the collected acknowledgements. Their write begins like any that nobody awaits."""
+        if (collected := self._collected) is not None:
+            self._collected = None
+            self._timer.discard(self.apply_collected)
+            self._apply(
+                collected.individual, collected.cumulative, collected.complete, is_awaited=False
+            )
+
+    def _apply(
+        self,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
+        on_done: OnDone,
+        *,
+        is_awaited: bool,
+    ) -> None:
         unknown: list[tuple[Acknowledge, MessagePosition]] = []
         invalid: InvalidArgument | None = None
         before = self.mark()
@@ -101,7 +163,7 @@ class Acknowledging:
                 invalid = invalid or error
         self._count_since(before)
         if unknown:
-            self.spawn(self._acknowledge_unknown(unknown, invalid, on_done))
+            self.spawn(self._acknowledge_unknown(unknown, self._progress.epoch, invalid, on_done))
         else:
             self._confirm(on_done, invalid, is_awaited=is_awaited)
 
@@ -164,15 +226,15 @@ class Acknowledging:
     async def _acknowledge_unknown(
         self,
         requested: Sequence[tuple[Acknowledge, MessagePosition]],
+        epoch: int,
         invalid: InvalidArgument | None,
         on_done: OnDone,
     ) -> None:
         """Acknowledge messages that the dispatcher does not track, or whose time must be checked.
 
         The offsets of these messages are unknown, so their entries are read from the log. If the
-        subscription seeks during the reads, the remaining messages are not acknowledged.
+        subscription leaves `epoch` by a seek, the remaining messages are not acknowledged.
         """
-        epoch = self._progress.epoch
         for acknowledge, position in requested:
             try:
                 if acknowledge == self._acknowledge_through:

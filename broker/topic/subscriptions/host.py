@@ -24,9 +24,11 @@ class HelperHost(DispatchHost, Protocol):
     deleted: bool
     is_new: bool
     dispatcher: Dispatcher[ConsumerSession]
-    view: DispatchView
     consumers: list[ConsumerSession]
     delete_record: Callable[[], Awaitable[None]] | None
+
+    @property
+    def view(self) -> DispatchView: ...
 
     @property
     def topic_name(self) -> str: ...

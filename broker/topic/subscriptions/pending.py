@@ -100,10 +100,12 @@ class PendingAcknowledgements:
 
     def reserve(self, record: AcknowledgementsPending) -> None:
         """Mark a record's messages as pending, so that no other transaction can have them."""
+        self._acknowledging.apply_collected()
         self._subscription.progress.reserve(record.entries, record.floor)
 
     def apply(self, record: AcknowledgementsPending) -> None:
         """Acknowledge the messages of a committed transaction's record."""
+        self._acknowledging.apply_collected()
         before = self._acknowledging.mark()
         for one in record.entries:
             self._acknowledging.acknowledge_mask(StoredEntry(*one[:4], 0, b""), one.mask)
@@ -117,11 +119,13 @@ class PendingAcknowledgements:
 
         Call this before the outcome is written, so that the next owner has both.
         """
+        self._acknowledging.apply_collected()
         entries = (one for record in records for one in record.entries)
         self._aborts.protect(entries, max(one.floor for one in records))
 
     def release(self, records: Sequence[AcknowledgementsPending]) -> None:
         """End a transaction's reservations, and redeliver its unacknowledged messages."""
+        self._acknowledging.apply_collected()
         progress = self._subscription.progress
         floor = max(one.floor for one in records)
         below = progress.counts.pending_below if floor else 0

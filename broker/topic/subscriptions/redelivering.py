@@ -38,7 +38,7 @@ class Redelivering:
     ) -> None:
         self._progress = subscription.progress
         self._dispatcher = subscription.dispatcher
-        self._view = subscription.view
+        self._view = subscription.dispatcher.view
         self._acknowledging = acknowledging
         self._aborts = aborts
         self._writer = writer

@@ -1,7 +1,8 @@
 """A subscription: its cursor, its consumers, and their common settings.
 
 Its `Progress` has what is acknowledged, and its `Dispatcher` has what is outstanding. Features and
-administration change both only through this class.
+administration change both only through this class. Reading `cursor` or `view` first applies the
+collected acknowledgements, so nobody outside sees that they have waited.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ from broker.topic.dispatch.expiry import Expiry
 from broker.topic.dispatch.failure import Failure
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.mode import Mode
+from broker.topic.dispatch.new_entries import NewEntries
 from broker.topic.dispatch.subscription_stats import Block
+from broker.topic.dispatch.view import DispatchView
 from broker.topic.lag_meter import LagMeter, LagTotals
 from broker.topic.log.epoch_gate import EpochGate, EpochWait
 from broker.topic.log.log_reader import LogReader
@@ -40,6 +43,7 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from broker.topic.on_done import OnDone, done
 from broker.topic.rates.rate_queue import RateQueue
+from broker.topic.state.cursor import Cursor
 from broker.topic.state.progress import Progress, ProgressRecord
 from broker.topic.state.state_records import (
     Acknowledged,
@@ -93,7 +97,7 @@ from magnetar.topic import TopicName
 from metadata.subscriptions import SubscriptionSettings
 from serverlib.runtime.cycles import free_when_unused
 from tenants.group_policies import DeadLetterRule
-from tenants.policies import TopicPolicies
+from tenants.policies import UNLIMITED, TopicPolicies
 
 SettingsRecord = (
     ConsumersCounted | EpochPassed | FilterSet | ForwardPlanned | OptionsSet | PropertiesSet
@@ -108,6 +112,7 @@ class SubscriptionHost(Protocol):
     dispatch_guard: DispatchGuard
     meters: Meters
     write_timer: WriteTimer
+    collect_timer: WriteTimer
 
     @property
     def name(self) -> str: ...
@@ -196,9 +201,9 @@ class Subscription:
         self.is_reader = not name
         """Also true for Pulsar's readers, whose subscriptions have a name."""
         self.created_ms = created_ms
-        owner_epoch = log.epoch if log.managed.persistent else 0
+        self._is_persistent = log.managed.persistent
+        owner_epoch = log.epoch if self._is_persistent else 0
         self.progress = Progress(name, floor, log.gaps, durable=durable, owner_epoch=owner_epoch)
-        self.cursor = self.progress.cursor
         self.counts = self.progress.counts
         self.cleared: Cleared | None = None
         self.filter = SubscriptionFilter(self)
@@ -249,8 +254,7 @@ class Subscription:
             clock=clock,
         )
         """Only the modules of this package and the consumers' sessions use it."""
-        self.view = self.dispatcher.view
-        """Answers every question about dispatch, such as which messages are in flight."""
+        self._following = self.dispatcher.following
         self.consumers = self.dispatcher.consumers
         self.traffic = self.dispatcher.traffic
         self._writer = writer = ProgressWriter(self, self._host.write_timer, limits, clock)
@@ -259,6 +263,7 @@ class Subscription:
             self,
             aborts=aborts,
             writer=writer,
+            timer=self._host.collect_timer,
             log=log,
             limits=limits,
             clock=clock,
@@ -308,6 +313,18 @@ class Subscription:
         fifo = hold and kind is SubscriptionKind.SHARED and self.options.hold is HoldFailedKeys.FIFO
         ranged = has_ranges and kind is SubscriptionKind.KEY_SHARED
         return Mode(kind, hold, self._partition, prioritized, fifo, ranged)
+
+    @property
+    def cursor(self) -> Cursor:
+        """The acknowledged messages."""
+        self.acknowledging.apply_collected()
+        return self.progress.cursor
+
+    @property
+    def view(self) -> DispatchView:
+        """Answers every question about dispatch, such as which messages are in flight."""
+        self.acknowledging.apply_collected()
+        return self.dispatcher.view
 
     @property
     def topic_name(self) -> str:
@@ -373,8 +390,9 @@ class Subscription:
     @property
     def backlog_messages(self) -> int:
         """The exact number of unacknowledged messages."""
-        behind = self._log.messages_between(self.cursor.floor, self._log.end_ordinal)
-        return max(0, behind - self.cursor.acknowledged_above_floor)
+        cursor = self.cursor
+        behind = self._log.messages_between(cursor.floor, self._log.end_ordinal)
+        return max(0, behind - cursor.acknowledged_above_floor)
 
     @property
     def claimed_backlog(self) -> int:
@@ -452,9 +470,10 @@ class Subscription:
         """Schedule a pass of dispatch."""
         self.dispatcher.schedule()
 
-    def offer_new_entries(self) -> None:
-        """Run a pass of dispatch now."""
-        self.dispatcher.dispatch()
+    def offer_new_entries(self, new: NewEntries | None) -> None:
+        """Send them to the consumer that follows the log, or else run a pass now."""
+        if new is None or self._writer.is_stalled or not self._following.send(new):
+            self.dispatcher.dispatch()
 
     def pause(self) -> None:
         """Stop dispatch, because the topic is closing."""
@@ -505,6 +524,8 @@ class Subscription:
         messages.
         """
         self._recalled = True
+        self.apply_collected()
+        self.wake()  # this ends a follower's credit
         for consumer in self.consumers:
             if consumer.has_in_flight:
                 consumer.notify(ConsumerEvent.ACKNOWLEDGE_AT_ONCE)
@@ -541,6 +562,7 @@ class Subscription:
 
     def admit(self, session: ConsumerSession, request: OpenConsumer) -> None:
         """Add a consumer that has passed the checks of `admission`."""
+        self.apply_collected()
         idle_ms = self._clock.wall_ms() - self.view.counts().last_delivered_ms
         if not self.consumers and idle_ms > WINDOW_S * 1000:
             self.lag_meter.restart(self.lag_totals)
@@ -604,6 +626,7 @@ class Subscription:
 
     def connection_lost(self, session: ConsumerSession) -> None:
         """Handle a consumer's broken connection, and start its grace period if it can reconnect."""
+        self.apply_collected()
         may_return = session.reports_begun or session.lost_access
         if self._closed or not may_return or session not in self.consumers:
             self.detach(session, lost=True)
@@ -630,6 +653,7 @@ class Subscription:
         """Remove a consumer, and redeliver its messages. `lost` means that its connection broke."""
         if session not in self.consumers:
             return
+        self.apply_collected()
         if self._closed:
             self.dispatcher.leave(session)
             return
@@ -645,6 +669,7 @@ class Subscription:
 
     def disconnect(self, session: ConsumerSession, error: MagnetarError) -> None:
         """End a consumer's session with an error, without counting its messages as failed."""
+        self.apply_collected()
         self.group_members.expect(session)
         self.dispatcher.take_back_unused(session, {})
         session.end(error)
@@ -670,6 +695,7 @@ class Subscription:
 
     def close(self) -> None:
         """Stop all work, because the topic is closing or the subscription is being deleted."""
+        self.apply_collected()
         self._closed = True
         self.absences.clear()
         self.expected.close()
@@ -700,8 +726,33 @@ class Subscription:
             is_awaited |= self._recalled or self.dispatcher.is_paused  # the topic may close
             self.acknowledging.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
 
+    def collect(
+        self,
+        session: ConsumerSession,
+        individual: Sequence[MessagePosition],
+        cumulative: MessagePosition | None,
+        on_done: OnDone,
+    ) -> bool:
+        """Collect an acknowledgement that nobody awaits. Return False if it must be applied now.
+
+        That is so unless its consumer follows the log, and if producers may wait for it.
+        """
+        if session is not self._following.consumer or not self.durable:
+            return False
+        policies = self._host.policies
+        if policies.backlog_quota_bytes != UNLIMITED or policies.backlog_quota_age_ms != UNLIMITED:
+            return False
+        if not self._is_persistent or (cumulative is not None and self.cumulative_refusal()):
+            return False
+        return self.acknowledging.collect(individual, cumulative, on_done)
+
+    def apply_collected(self) -> None:
+        """Apply the collected acknowledgements, before a change that depends on them (M26)."""
+        self.acknowledging.apply_collected()
+
     def write_acknowledgements(self) -> None:
         """Begin to write the acknowledgements that nobody has awaited so far."""
+        self.apply_collected()
         self._writer.write_soon()
 
     def cumulative_refusal(self) -> InvalidArgument | None:
@@ -722,6 +773,7 @@ class Subscription:
 
     async def flushed(self) -> None:
         """Wait until all acknowledgements so far are durable. Write errors propagate."""
+        self.apply_collected()
         await self._writer.flushed()
 
     def dropping(self, below: int) -> None:
@@ -863,6 +915,7 @@ class Subscription:
         """
         if not self.name:
             return
+        self.apply_collected()
         session.end_notified = False  # announce the end again after these redeliveries
         failure = Failure(counted, delay_ms / 1000, reason, is_final=is_final)
         self._redelivering.take_back(session, positions, failure)
@@ -895,6 +948,7 @@ class Subscription:
         """Apply a seek whose target `Positioning` has found, and return the new epoch."""
         if self.deleted:  # the record could move a new subscription of the same name
             raise SubscriptionNotFound(f"subscription {self.name!r} was deleted during the seek")
+        self.apply_collected()
         if self.cleared is not None and not to_end:
             self.write_cleared(DelayedCleared(self.name))
             self.cleared = None

@@ -1,14 +1,18 @@
-"""The one timer of a broker for the acknowledgements that nobody awaits."""
+"""The timers of a broker for the acknowledgements that nobody awaits."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import cycle
 from typing import Final
 
 from serverlib.next_turn import report_exception
 
 INTERVAL_S: Final = 0.1
+COLLECT_S: Final = 0.9
+"""The period in which collected acknowledgements are applied. Their write follows as usual."""
+PHASES: Final = 18
 
 
 class WriteTimer:
@@ -21,10 +25,13 @@ class WriteTimer:
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, write: Callable[[], None]) -> None:
-        """Call `write` once, within `INTERVAL_S`."""
+        """Call `write` once, when the timer is next due."""
         self._due[write] = None
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(INTERVAL_S, self._run)
+            self._timer = asyncio.get_running_loop().call_later(self._delay_s(), self._run)
+
+    def _delay_s(self) -> float:
+        return INTERVAL_S
 
     def discard(self, write: Callable[[], None]) -> None:
         self._due.pop(write, None)
@@ -41,3 +48,22 @@ class WriteTimer:
                 write()
             except Exception as error:  # a fault of one must not stop the others
                 report_exception(error)
+
+
+class _CollectTimer(WriteTimer):
+    """It is due at a fixed point of each period."""
+
+    __slots__ = ("_phase",)
+
+    def __init__(self, phase: int) -> None:
+        super().__init__()
+        self._phase = phase
+
+    def _delay_s(self) -> float:
+        offset_s = COLLECT_S * self._phase / PHASES
+        return COLLECT_S - (asyncio.get_running_loop().time() - offset_s) % COLLECT_S
+
+
+def collect_timers() -> Iterator[WriteTimer]:
+    """Yield a timer for each topic. Their phases differ, so that no turn serves all topics."""
+    return cycle([_CollectTimer(phase) for phase in range(PHASES)])

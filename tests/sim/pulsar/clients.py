@@ -43,10 +43,12 @@ class Session:
     def send(self, name: str, content: bytes = b"", **fields) -> None:
         self._stream.send(encode(name, len(content), **fields) + content)
 
-    async def expect(self, wanted: str) -> tuple:
+    async def expect(self, wanted: str, after: tuple[str, ...] = ()) -> tuple:
         while not self._unread:
             self._unread.extend(self._reader.feed(await self._stream.receive(KEEPALIVE_S)))
         name, body, content = self._unread.popleft()
+        if name in after:
+            return await self.expect(wanted, after)
         if name != wanted:
             raise ConnectionFailed(f"expected {wanted}, got {name}")
         return body, content
@@ -162,3 +164,35 @@ class KeySharedConsumer(Client):
                 self.reference.received_by_key.add(message)
                 pending ^= 1 << index
                 self._unsent.append({**entry, "pending": [pending] if pending else []})
+
+
+class Follower(Client):
+    """Keeps up with the log, awaits no acknowledgement, and sometimes seeks back (M25, M26)."""
+
+    def __init__(self, world, name: str) -> None:
+        super().__init__(world, name)
+        self._seeks_left = 1
+
+    async def work(self, owner: Address, stream: Stream) -> None:
+        session = Session(stream)
+        await session.connect(owner)
+        session.send("subscribe", topic=TOPIC, subscription="f", consumer_id=1, initial_position=1)
+        await session.expect("success")
+        session.send("flow", consumer_id=1, permits=20)
+        while self.world.healed or self.random.random() > 0.01:
+            body, content = await session.expect("deliver")
+            metadata, _ = pulsar.split(content)
+            session.send("flow", consumer_id=1, permits=metadata.messages)
+            if self.random.random() < 0.02:
+                session.send("redeliver", consumer_id=1)
+                continue
+            if not metadata.chunks:
+                self.reference.followed.update(shown(body, content).values())
+            entry = {"ledger_id": body.message_id.ledger_id, "entry_id": body.message_id.entry_id}
+            session.send("ack", consumer_id=1, message_ids=[entry])
+            if self._seeks_left and not self.world.healed and self.random.random() < 0.02:
+                self._seeks_left -= 1
+                session.send("seek", consumer_id=1, request_id=2, time_ms=1)
+                await session.expect("success", after=("deliver", "close_consumer"))
+                self.reference.followed.clear()
+                return

@@ -9,7 +9,7 @@ from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import config_with_faults
 from tests.sim.loop import SimulationError
 from tests.sim.pulsar.broker import PulsarBroker
-from tests.sim.pulsar.clients import Consumer, KeySharedConsumer, Producer
+from tests.sim.pulsar.clients import Consumer, Follower, KeySharedConsumer, Producer
 from tests.sim.world import LIVENESS_LIMIT_S, Outcome
 
 
@@ -19,10 +19,12 @@ class Reference:
     received: set[bytes] = field(default_factory=set)
     batched: set[bytes] = field(default_factory=set)
     received_by_key: set[bytes] = field(default_factory=set)
+    followed: set[bytes] = field(default_factory=set)
+    """What the follower has received since its last seek."""
 
     @property
     def missing(self) -> list[bytes]:
-        complete = self.received - (self.batched - self.received_by_key)
+        complete = self.received - (self.batched - (self.received_by_key & self.followed))
         return [message for message in self.confirmed if message not in complete]
 
 
@@ -36,6 +38,7 @@ class PulsarWorld(ClusterWorld):
         self.producers = [Producer(self, f"p{n}") for n in range(2)]
         self.clients = [*self.producers, Consumer(self, "c0")]
         self.clients += [KeySharedConsumer(self, f"c{n}") for n in (1, 2)]
+        self.clients.append(Follower(self, "c3"))
 
     def run(self) -> Outcome:
         return replace(super().run(), acknowledged=len(self.reference.confirmed))

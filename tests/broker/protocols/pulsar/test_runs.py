@@ -42,19 +42,33 @@ async def test_consumers_with_other_ids_and_epochs_get_their_own_frames(monkeypa
     assert len(encoded) == len(values) * (len(epochs) - 1)  # the first two share theirs
 
 
-async def test_a_close_stores_the_acknowledgements_without_a_receipt(monkeypatch):
+@pytest.mark.parametrize("kind", [0, 1], ids=["individual", "cumulative"])
+@pytest.mark.parametrize("command", ["close", "statistics", "unsubscribe"])
+async def test_a_command_follows_the_acknowledgements_without_a_receipt(monkeypatch, command, kind):
     monkeypatch.setattr("broker.topic.subscriptions.write_timer.INTERVAL_S", 1e12)
+    monkeypatch.setattr("broker.topic.subscriptions.write_timer.COLLECT_S", 1e12)
     async with broker() as (node, _), connected(node.pulsar_address) as client:
         await client.open_producer(TOPIC)
         await client.subscribe(TOPIC)
         client.publish(b"done")
         body, _ = await client.receive()
-
-        client.send("ack", consumer_id=1, message_ids=[body.message_id])
-        await client.request("close_consumer", stream_id=1)
-
         (topic,) = node.broker.registry.all()
-        assert topic.subscription_named("s").durable_floor == 1
+        subscription = topic.subscription_named("s")
+
+        client.send("ack", consumer_id=1, type=kind, message_ids=[body.message_id])
+        client.send("ping")
+        await client.next("pong")
+        assert subscription.progress.cursor.floor == 0
+
+        if command == "close":
+            await client.request("close_consumer", stream_id=1)
+            assert subscription.durable_floor == 1
+        elif command == "statistics":
+            stats = await client.request("get_consumer_stats", "consumer_stats", consumer_id=1)
+            assert (stats.unacknowledged, stats.backlog) == (0, 0)
+        else:
+            await client.request("unsubscribe", consumer_id=1)
+            assert not topic.collect_timer._due
 
 
 @pytest.mark.parametrize(

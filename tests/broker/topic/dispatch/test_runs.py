@@ -193,4 +193,4 @@ async def test_permits_and_acknowledgements_start_no_pass_once_all_is_delivered(
         assert not passes
 
         await publish_all(publisher, [publisher.batch(b"m")])
-        assert (len(passes), len(consumer.deliveries)) == (1, 4)
+        assert (len(passes), len(consumer.deliveries)) == (0, 4)
