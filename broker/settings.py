@@ -621,8 +621,8 @@ class BrokerLimits:
         10_000,
         1_000,
         366 * DAY_MS,
-        "Age at which a message leaves that cache, even if it has room. It is checked every"
-        " `maintenance_interval_s`.",
+        "Age at which a message leaves that cache, even if it has room. It is checked at least"
+        " every `maintenance_interval_s`.",
     )
     pending_publish_bytes: int = setting(
         32 * MIB,
@@ -885,8 +885,9 @@ class BrokerLimits:
         10.0,
         0.1,
         3_600,
-        "Pause between two checks of each loaded topic for retention and expiry. While many topics"
-        " are loading, as in a takeover, a check waits for up to a minute more.",
+        "Time between two checks of each loaded topic for retention and expiry. The checks of"
+        " different topics are spread over this time. While many topics are loading, as in a"
+        " takeover, a check waits for up to a minute more.",
     )
     maintained_unused_topics: int = 5_000
     """Maximum number of loaded topics without clients that one maintenance run checks. If there are

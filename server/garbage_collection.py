@@ -26,23 +26,25 @@ from magnetar.runtime.clock import yield_to_loop
 from server.memory_limit import memory_limit, resident_bytes
 
 YOUNG_OBJECTS: Final = 50_000
-YOUNG_INTERVAL_S: Final = 2.0
+YOUNG_INTERVAL_S: Final = 0.1
+"""A collection takes as long as the objects need that were created since the last one."""
+RETURN_INTERVAL_S: Final = 2.0
+"""How often a server that uses over half of its memory limit returns freed memory."""
 CHECK_INTERVAL_S: Final = 10.0
 MIN_GROWTH_BLOCKS: Final = 100_000
 GROWTH_BYTES: Final = 128 << 20
 """This much growth also starts a collection, because a small cycle can hold large messages."""
 MAX_POSTPONED_CHECKS: Final = 3
 """A heap that grows fast is usually loading topics. Clients wait for that, and it is all alive."""
-MAX_BLOCKS: Final = 500_000
+MAX_BLOCKS: Final = 200_000
 """The largest heap that is collected in one pause."""
-OBJECTS_PER_TURN: Final = 5_000
-MARKING_PAUSE_S: Final = 0.02
+OBJECTS_PER_TURN: Final = 1_000
+MARKING_PAUSE_S: Final = 0.004
 """The pause after each turn of marking, which leaves most of the core to the clients."""
 MAX_SUSPECTS: Final = 500_000
 """The most old objects in one pause. A cycle that needs more than this is never freed."""
 
 _NEVER: Final = (1 << 31) - 1
-_YOUNG_CHECKS: Final = 20
 _REGION_BITS: Final = 16
 _OBJECT_BITS: Final = 5
 """An object that can be part of a cycle has at least 32 bytes."""
@@ -67,24 +69,22 @@ class GarbageCollector:
         self._limit_bytes = memory_limit()
 
     async def run(self) -> None:
-        await asyncio.gather(self._collect_young_forever(), self._collect_old_forever())
+        await asyncio.gather(
+            self._collect_young_forever(), self._collect_old_forever(), self._return_forever()
+        )
 
     async def _collect_young_forever(self) -> None:
         # Python subtracts freed objects from its count, so new objects that replace old ones would
         # make the young generation as large as the heap.
         while True:
-            await self._wait_for_young_objects()
+            await asyncio.sleep(YOUNG_INTERVAL_S)
             gc.collect(0 if self._is_incremental else 1)
-            if self._limit_bytes is not None and 2 * resident_bytes() > self._limit_bytes:
-                await asyncio.to_thread(return_freed_memory)
 
-    async def _wait_for_young_objects(self) -> None:
-        """Wait for an interval. Without automatic collections, many new objects end it early."""
-        checks = _YOUNG_CHECKS if self._is_incremental else 1
-        for _ in range(checks):
-            await asyncio.sleep(YOUNG_INTERVAL_S / checks)
-            if gc.get_count()[0] >= YOUNG_OBJECTS:
-                return
+    async def _return_forever(self) -> None:
+        while self._limit_bytes is not None:
+            await asyncio.sleep(RETURN_INTERVAL_S)
+            if 2 * resident_bytes() > self._limit_bytes:
+                await asyncio.to_thread(return_freed_memory)
 
     async def _collect_old_forever(self) -> None:
         postponed = 0

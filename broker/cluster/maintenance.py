@@ -37,7 +37,12 @@ SILENCE_SHARE: Final = 2 / 3
 Exclusive dispatch promises that only one consumer receives the messages. It must stop before the
 session expires, because another broker may then serve the topic too.
 """
+TOPICS_PER_STEP: Final = 2
+"""A round of maintenance is spread over its interval in steps of this many topics."""
+MIN_PAUSE_S: Final = 0.005
+"""Steps that would be closer together are joined."""
 MAINTAINED_AT_ONCE: Final = 64
+"""The most topics in one turn of the event loop, as when a busy broker's round is late."""
 MAX_POSTPONED_S: Final = 60
 """How long periodic maintenance may wait while many topics are loading, as in a takeover."""
 
@@ -182,25 +187,45 @@ class Maintenance:
 
     async def _maintain_forever(self) -> None:
         level = self._level()
+        left_s = self._limits.maintenance_interval_s
         for turn in count():
-            await self._clock.sleep(self._limits.maintenance_interval_s)
+            await self._clock.sleep(left_s)
             before, level = level, self._level()
             if level != before:
                 self.policies_changed()
-            await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
-            await self._background.wait_for_loads(max_wait_s=MAX_POSTPONED_S)
-            await self._maintain_all(turn)
+            left_s = await self._maintain_all(turn)
 
-    async def _maintain_all(self, turn: int) -> None:
-        """Start one round. In the endless loop, these variables would keep unloaded topics."""
-        now_s, topics = self._clock.monotonic_s(), self._registry.all()
-        stride = 1 + len(topics) // self._limits.maintained_unused_topics
-        for number, topic in enumerate(topics):
-            topic.sample_traffic(now_s)
-            if (number + turn) % stride == 0 or topic.in_use:
-                self._maintain_soon(topic)
+    async def _maintain_all(self, turn: int) -> float:
+        """Spread one round over the interval, and return how much of the interval is left."""
+        clock, interval_s = self._clock, self._limits.maintenance_interval_s
+        postponed_until_s = clock.monotonic_s() + MAX_POSTPONED_S
+        await self._begin_step(postponed_until_s)
+        began_s = clock.monotonic_s()
+        names = [topic.name for topic in self._registry.all()]  # keeps no unloaded topic alive
+        stride = 1 + len(names) // self._limits.maintained_unused_topics
+        for number, name in enumerate(names):
+            if number % TOPICS_PER_STEP == 0:
+                pause_s = began_s + interval_s * number / len(names) - clock.monotonic_s()
+                if pause_s >= MIN_PAUSE_S:
+                    await clock.sleep(pause_s)
+                    began_s += await self._begin_step(postponed_until_s)
+            self._visit(name, has_turn=(number + turn) % stride == 0)
             if number % MAINTAINED_AT_ONCE == MAINTAINED_AT_ONCE - 1:
                 await yield_to_loop()
+        return max(began_s + interval_s - clock.monotonic_s(), 0.0)
+
+    async def _begin_step(self, postponed_until_s: float) -> float:
+        """Evict old messages, wait while many topics load, and return how long that wait took."""
+        await self._cache.evict_before(self._clock.wall_ms() - self._limits.tail_cache_age_ms)
+        before_s = self._clock.monotonic_s()
+        await self._background.wait_for_loads(max_wait_s=postponed_until_s - before_s)
+        return self._clock.monotonic_s() - before_s
+
+    def _visit(self, name: str, *, has_turn: bool) -> None:
+        if (topic := self._registry.get(name)) is not None:
+            topic.sample_traffic(self._clock.monotonic_s())
+            if has_turn or topic.in_use:
+                self._maintain_soon(topic)
 
     async def _reopen_gate_forever(self) -> None:
         while True:

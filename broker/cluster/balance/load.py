@@ -22,7 +22,7 @@ from magnetar.admin.values import BrokerLoad, PartitionLoad, TopicLoad
 from magnetar.runtime.clock import Clock, yield_to_loop
 from tenants.partition_range import partition_range
 
-MEASURED_AT_ONCE: Final = 500
+MEASURED_AT_ONCE: Final = 100
 """The number of topics to measure before yielding to the event loop."""
 BUSY_SAMPLES: Final = 10
 

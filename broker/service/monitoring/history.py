@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from broker.access.connections import ConnectionRegister
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.service.monitoring.inventory import TopicInventory
+from broker.service.monitoring.lags import BACKLOGS_PER_TURN
 from broker.service.monitoring.topic_history import TopicHistories
 from broker.topic.meters import Meters
 from magnetar.runtime.clock import Clock
@@ -90,7 +91,7 @@ class BrokerHistory:
             if self._registry.get(name) is None:
                 backlog += state.backlog_messages + sum(state.feature_backlogs.values())
                 size_bytes += state.storage_bytes
-        async for topic in in_turns(topics):
+        async for topic in in_turns(topics, BACKLOGS_PER_TURN):
             backlog += sum(one.messages for one in topic.holds.backlogs())
             size_bytes += topic.log.storage_bytes
         incoming, outgoing, *latencies = self._counted({one.meters for one in topics})

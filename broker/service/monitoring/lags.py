@@ -18,6 +18,8 @@ from magnetar.runtime.clock import Clock
 from metadata.unloaded_state import UnloadedState
 from serverlib.in_turns import in_turns
 
+BACKLOGS_PER_TURN: Final = 80
+"""The topics whose backlogs a periodic loop counts in one turn of the event loop."""
 AGES_INTERVAL_S: Final = 15.0
 MAX_AGED_TOPICS: Final = 1_000
 """The number of topics, those with the largest backlogs, whose ages a broker keeps up to date."""
@@ -109,7 +111,7 @@ async def _read_ages_in_turn(registry: TopicRegistry) -> None:
 async def _largest(topics: Iterable[Topic], count: int) -> list[Topic]:
     """Return the topics with the largest backlogs. Those without any forget their ages."""
     behind = []
-    async for topic in in_turns(topics):
+    async for topic in in_turns(topics, BACKLOGS_PER_TURN):
         if topic.closing:
             continue
         if messages := sum(one.messages for one in topic.holds.backlogs()):

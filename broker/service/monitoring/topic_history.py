@@ -31,6 +31,7 @@ MAX_UNLOADED_POINTS: Final = 200_000
 """Above this, the topics that were unloaded first are forgotten."""
 SERIES_OVERHEAD_POINTS: Final = 25
 TOPICS_PER_TURN: Final = 50
+SAMPLED_PER_TURN: Final = 16
 
 
 class Point(NamedTuple):
@@ -195,7 +196,7 @@ class TopicHistories:
             self._previous_round_ms = self._round_ms
             self._round_ms = self._clock.wall_ms()
         work = 0
-        async for _ in in_turns(range(SERIES_PER_SAMPLE), TOPICS_PER_TURN):
+        async for _ in in_turns(range(SERIES_PER_SAMPLE), SAMPLED_PER_TURN):
             if not self._due or work >= SERIES_PER_SAMPLE:
                 break
             work += self._sample(self._due.pop())
