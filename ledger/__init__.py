@@ -22,6 +22,7 @@ The asyncio layer that runs them:
 - ``driver``: creates, opens, recovers and deletes ledgers
 - ``writer_handle``, ``recovery_attempt``, ``range_reader``: run the state machines
 - ``outbox``: sends the adds of all writers together
+- ``copy_sender``: collects the copies beyond the ack quorum
 - ``ledger_record``: reads and writes ledger metadata, with retries
 - ``fresh_id``: allocates ledger ids
 - ``open_writers``: pauses the confirmations of all writers, for a backup

@@ -14,6 +14,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from ledger.bookie_client import BookieClient
+from ledger.copy_sender import CopySender
 from ledger.distribution import QuorumCoverage
 from ledger.fresh_id import RESERVED_S, FreshIds, ReservedId
 from ledger.health import BookieHealth
@@ -180,8 +181,9 @@ class LedgerStore:
         self._restorations = Restorations(ledgers.store)
         self._unclaimed = UnclaimedLedgers(ledgers.store)
         self._deferred = DeferredLedgers(ledgers.store)
-        self.writers = OpenWriters()
-        self.outbox = Outbox(client, self.writers, clock)
+        copies = CopySender(client, bookies, clock, self.limits)
+        self.writers = OpenWriters(on_pause=copies.send_collected)
+        self.outbox = Outbox(copies, self.writers, clock)
 
     async def create(
         self,

@@ -19,7 +19,8 @@ class Writer(Protocol):
 class OpenWriters:
     """While it is paused, writers still send entries, but act as if no bookie had responded."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_pause: Callable[[], None]) -> None:
+        self._on_pause = on_pause
         self.by_id: dict[LedgerId, Writer] = {}
         self.late_bytes = Counter[BookieId]()
         """The size of the confirmed adds that each bookie has refused, until their retry."""
@@ -32,6 +33,7 @@ class OpenWriters:
         """Stop confirming entries, and return the number of confirmed entries of each ledger."""
         self.is_paused = True
         self._resumed.clear()
+        self._on_pause()
         return {ledger_id: one.last_add_confirmed + 1 for ledger_id, one in self.by_id.items()}
 
     def delay(self, handle_response: Callable[[], None]) -> None:

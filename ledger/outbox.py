@@ -6,7 +6,8 @@ one. After any failure, they learn of each reply at once. To a writer, this is a
 
 A request costs much more than an entry, and a bookie writes one commit at a time. So while a
 request of a queue lacks its ack quorum, the chains collect entries for the next, unless they have
-enough to fill it. Distant bookies get several requests at a time.
+enough to fill it. Distant bookies get several requests at a time. `ledger.copy_sender` may keep
+the copies beyond the ack quorum for a later request.
 
 A silent bookie fails a request only after seconds, and some ledgers may have replaced it by then.
 So an *overdue* request holds back neither the next one nor the replies that it has.
@@ -21,9 +22,9 @@ from functools import partial
 from typing import Final, Protocol
 from weakref import WeakValueDictionary
 
-from ledger.add_frames import AddList, OnStatuses
-from ledger.bookie_client import BookieClient
+from ledger.add_frames import AddList
 from ledger.bookie_link import REQUEST_ADDS, REQUEST_BYTES
+from ledger.copy_sender import CopySender
 from ledger.open_writers import OpenWriters
 from ledger.wire import Status
 from ledger.writer import Effects, SendAdd
@@ -122,25 +123,35 @@ class _SharedAdds:
     __slots__ = (
         "_awaited",
         "_clock",
+        "_copies",
         "_missing",
         "_stored_by",
         "_writers",
         "adds",
+        "late_timer",
         "queue",
         "sends",
         "sent_s",
     )
 
     def __init__(
-        self, queue: AddQueue, awaited: dict[_SharedAdds, None], writers: OpenWriters, clock: Clock
+        self,
+        queue: AddQueue,
+        awaited: dict[_SharedAdds, None],
+        writers: OpenWriters,
+        copies: CopySender,
+        clock: Clock,
     ) -> None:
         self.queue = queue
+        self._copies = copies
         self._awaited = awaited
         self._writers = writers
         self._clock = clock
         self.adds = AddList()
         self.sends: list[tuple[Sender, SendAdd]] = []
         self.sent_s = 0.0
+        self.late_timer: asyncio.TimerHandle | None = None
+        """Sends the collected copies unless the ack quorum comes first."""
         self._missing = min(queue.ack_quorum, len(queue.bookies))
         """How many more successful replies to wait for, or 0 once each reply is passed on."""
         self._stored_by: list[BookieId] = []
@@ -156,6 +167,8 @@ class _SharedAdds:
             if self._missing > 1:
                 self._missing -= 1
                 return
+        else:
+            self._copies.send_collected()
         self.release(self._clock.monotonic_s() if is_stored and self._missing else math.inf)
         if not is_stored:
             for (sender, send), status in zip(self.sends, statuses, strict=True):
@@ -169,6 +182,8 @@ class _SharedAdds:
         if self._missing:
             self._missing = 0
             del self._awaited[self]
+            if self.late_timer is not None:
+                self.late_timer.cancel()
             self.queue.answered(ended_s - self.sent_s)
         bookies = self._stored_by
         self._stored_by = []
@@ -189,8 +204,8 @@ class _SharedAdds:
 class Outbox:
     """The unsent adds of a process. They are sent in the next turn, or once a request is full."""
 
-    def __init__(self, client: BookieClient, writers: OpenWriters, clock: Clock) -> None:
-        self._client = client
+    def __init__(self, copies: CopySender, writers: OpenWriters, clock: Clock) -> None:
+        self.copies = copies
         self._writers = writers
         self._clock = clock
         self._queues = WeakValueDictionary[tuple[tuple[BookieId, ...], int], AddQueue]()
@@ -213,7 +228,9 @@ class Outbox:
         if shared is None:
             if not queue.bookies:
                 return  # all have failed, and their replacements will get it
-            shared = queue.joinable = _SharedAdds(queue, self._awaited, self._writers, self._clock)
+            shared = queue.joinable = _SharedAdds(
+                queue, self._awaited, self._writers, self.copies, self._clock
+            )
             self._unsent.append(shared)
             self._wake(queue)
         shared.sends.append((sender, send))
@@ -239,20 +256,19 @@ class Outbox:
 
     def _send(self) -> None:
         now_s = self._clock.monotonic_s()
-        by_bookie: dict[BookieId, list[tuple[AddList, OnStatuses]]] = {}
         for shared in self._unsent:
             shared.sent_s = now_s
-            shared.queue.joinable = None
-            shared.queue.in_flight += 1
+            queue = shared.queue
+            queue.joinable = None
+            queue.in_flight += 1
             self._awaited[shared] = None
-            for bookie in shared.queue.bookies:
-                on_replies = partial(shared.on_replies, bookie)
-                by_bookie.setdefault(bookie, []).append((shared.adds, on_replies))
+            shared.late_timer = self.copies.queue(
+                shared.adds, queue.bookies, queue.ack_quorum, shared.on_replies, now_s
+            )
         self._unsent.clear()
         if not self._is_timer_set:
             self._set_timer()
-        for bookie, lists in by_bookie.items():
-            self._client.add_all(bookie, lists)
+        self.copies.send_due(now_s)
 
     def _set_timer(self) -> None:
         """One timer checks all requests, because one for each would be too expensive."""

@@ -214,6 +214,7 @@ class LedgerWriterHandle:
         confirmed = self.last_add_confirmed
         if first > confirmed:
             raise EntryUnknown(f"entry {first} of ledger {self.ledger_id} is not confirmed")
+        self._outbox.copies.send_collected()  # any bookie of a write set may be asked
         return await self._range_reader.read(
             self._core.metadata, first, confirmed, max_entries, max_bytes
         )
@@ -323,6 +324,7 @@ class LedgerWriterHandle:
 
     def _stop(self, error: LedgerError) -> None:
         self._stopped = error
+        self._outbox.copies.send_collected()
         self._writers.by_id.pop(self.ledger_id, None)
         for cancel in self._cancels:
             cancel()
@@ -409,6 +411,7 @@ class LedgerWriterHandle:
             effects = core.repair(metadata, version, self._usable())
         write = self.execute(effects)
         while write is not None:
+            self._outbox.copies.send_collected()  # the write may seal a fragment (R27)
             outcome = await self._records.write(write.metadata, write.version)
             await self._writers.wait_for_resume()
             if isinstance(outcome, Conflict):

@@ -110,7 +110,7 @@ async def test_with_three_bookies_one_may_die_and_come_back() -> None:
         await fill(writer, 2, start=4)
         record, _ = await made.ledgers.get(writer.ledger_id)
         assert [fragment.under_replicated for fragment in record.fragments] == [True, False]
-        assert 5 in made.bookies["k3"].ledgers[writer.ledger_id].entries
+        await eventually(lambda: 5 in made.bookies["k3"].ledgers[writer.ledger_id].entries)
 
 
 async def test_below_the_ack_quorum_adds_wait_and_say_why() -> None:

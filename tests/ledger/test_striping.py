@@ -94,11 +94,12 @@ async def test_all_bookies_serve_the_runs_of_a_backlog(made) -> None:
 
 
 async def test_small_entries_are_grouped_and_spread_evenly(made) -> None:
-    log, _ = await made.open_log(policy=LogPolicy(WIDE))
+    log, _ = await made.open_log(policy=LogPolicy(WIDE), store=made.store)
     bodies = [b"%d" % number for number in range(6 * 256)]
 
     await append(log, *bodies[:100])
     await append(log, *bodies[100:])
+    made.store.outbox.copies.send_collected()
 
     entries = Counter()
     for name, add in made.bookies.adds:

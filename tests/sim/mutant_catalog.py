@@ -387,6 +387,37 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "collected_copy_counts_as_stored",
+        "R26: a copy that is only collected counts for the ack quorum",
+        (
+            "ledger/copy_sender.py",
+            "                is_collected = True\n",
+            "                is_collected = True\n"
+            "                on_replies(lane.bookie, [Status.OK] * len(adds.requests))\n",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "collected_copies_are_overtaken",
+        "R26: a bookie gets a new add before the collected ones",
+        (
+            "ledger/copy_sender.py",
+            "        lists = self.lists\n",
+            "        lists = self.lists[::-1]\n",
+        ),
+        workload="log",
+    ),
+    _mutant(
+        "close_before_collected_copies",
+        "R27: a ledger is closed while copies of its entries are still collected",
+        (
+            "ledger/writer_handle.py",
+            "self._outbox.copies.send_collected()  # the write",
+            "pass  # the write",
+        ),
+        workload="log",
+    ),
+    _mutant(
         "request_stored_in_its_first_ledger",
         "R23: all adds of a request are taken for those of its first ledger",
         ("bookie/adds.py", "ledger = loaded(ledger_id)", "ledger = admitted"),

@@ -77,6 +77,7 @@ async def test_what_is_not_stored_is_never_below_the_last_sequence_id(
         lost(publisher, node)
         other(publisher, node)
         await settle()
+        node.broker.ledgers.outbox.copies.send_collected()  # they are lost too
         made.ground.bookies.unreachable.clear()
 
         node = await takeover(made, node, "b2")
