@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 from crc32c import crc32c
@@ -34,6 +35,15 @@ TRANSACTIONAL: Final = 0x10
 CONTROL: Final = 0x20
 MAX_TIMESTAMP_MS: Final = 1 << 62
 ORDERING_KEY_HEADER: Final = "magnetar.ordering_key"
+
+_MIN_REPEATS: Final = 24
+"""Fewer records of one layout are checked faster one by one."""
+_MAX_REPEATS: Final = 2_048
+"""This bounds the bytes that are read in vain when the layout changes."""
+_MAX_REPEATED_OFFSET: Final = 16_384
+_NO_REPEATS: Final = 0, -MAX_TIMESTAMP_MS, 0
+_CONTINUED: Final = bytes(range(0x80, 0x100))
+"""The bytes that do not end a varint."""
 
 _DECOMPRESS: Final[dict[int, Callable[[memoryview], bytes]]] = {
     0: bytes,
@@ -139,57 +149,133 @@ def _scan(content: bytes, count: int) -> tuple[int, bool] | None:
     records are malformed or unusual.
 
     This runs for every record that is published, so it copies nothing and inlines short varints.
+    After a stretch of records, it skips those that `_repeats` accepts. The stretches grow while
+    there are none.
     """
     at, latest, has_keys, headers_left = 0, -MAX_TIMESTAMP_MS, True, MAX_PROPERTIES
-    for offset in range(0, 2 * count, 2):
-        # The record's length. All varints are zigzag-encoded: n is 2n, and -1 is 1.
-        if (size := content[at]) < 0x80:
-            at += 1
-        elif (high := content[at + 1]) < 0x80:
-            size, at = size - 0x80 | high << 7, at + 2
-        else:
-            size, at = _unsigned(content, at)
-        end = at + (size >> 1 ^ -(size & 1))
-        # One byte of attributes, which is skipped, and the timestamp delta.
-        if (delta := content[at + 1]) < 0x80:
-            at += 2
-        else:
-            delta, at = _unsigned(content, at + 1)
-        if (delta := delta >> 1 ^ -(delta & 1)) > latest:
-            latest = delta
-        # The offset delta, which stays encoded, like `offset`.
-        if (found := content[at]) < 0x80:
-            at += 1
-        elif (high := content[at + 1]) < 0x80:
-            found, at = found - 0x80 | high << 7, at + 2
-        else:
-            found, at = _unsigned(content, at)
-        # The key's length, which is -1 for null, and the key.
-        if (size := content[at]) == 1:
-            has_keys, at = False, at + 1
-        elif size & 0x81:
-            size, at = _varint(content, at)
-            has_keys, at = has_keys and size >= 0, at + max(size, 0)
-        else:
-            at += 1 + (size >> 1)
-        # The value's length, and the value.
-        if not (size := content[at]) & 0x81:
-            at += 1 + (size >> 1)
-        elif size & 0x81 == 0x80 and (high := content[at + 1]) < 0x80:
-            at += 2 + ((size - 0x80 | high << 7) >> 1)
-        else:
-            size, at = _varint(content, at)
-            at += max(size, 0)
-        # The number of headers, and the headers. Afterwards, `at` is at the last byte.
-        if content[at]:
-            size, at = _varint(content, at)
-            if size < 0 or (headers_left := headers_left - size) < 0:
+    index, stretch = 0, 1
+    while index < count:
+        stop = index + stretch if index + stretch + _MIN_REPEATS <= count else count
+        for offset in range(2 * index, 2 * stop, 2):
+            start = at
+            # The record's length. All varints are zigzag-encoded: n is 2n, and -1 is 1.
+            if (size := content[at]) < 0x80:
+                at += 1
+            elif (high := content[at + 1]) < 0x80:
+                size, at = size - 0x80 | high << 7, at + 2
+            else:
+                size, at = _unsigned(content, at)
+            end = at + (size >> 1 ^ -(size & 1))
+            # One byte of attributes, which is skipped, and the timestamp delta.
+            if (delta := content[at + 1]) < 0x80:
+                at += 2
+            else:
+                delta, at = _unsigned(content, at + 1)
+            if (delta := delta >> 1 ^ -(delta & 1)) > latest:
+                latest = delta
+            # The offset delta, which stays encoded, like `offset`.
+            if (found := content[at]) < 0x80:
+                at += 1
+            elif (high := content[at + 1]) < 0x80:
+                found, at = found - 0x80 | high << 7, at + 2
+            else:
+                found, at = _unsigned(content, at)
+            # The key's length, which is -1 for null, and the key.
+            if (size := content[at]) == 1:
+                has_keys, at = False, at + 1
+            elif size & 0x81:
+                size, at = _varint(content, at)
+                has_keys, at = has_keys and size >= 0, at + max(size, 0)
+            else:
+                at += 1 + (size >> 1)
+            # The value's length, and the value.
+            if not (size := content[at]) & 0x81:
+                at += 1 + (size >> 1)
+            elif size & 0x81 == 0x80 and (high := content[at + 1]) < 0x80:
+                at += 2 + ((size - 0x80 | high << 7) >> 1)
+            else:
+                size, at = _varint(content, at)
+                at += max(size, 0)
+            # The number of headers, and the headers. Afterwards, `at` is at the last byte.
+            if content[at]:
+                size, at = _varint(content, at)
+                if size < 0 or (headers_left := headers_left - size) < 0:
+                    return None
+                at = _headers(content, at, size)[1] - 1
+            if at + 1 != end or found != offset:
                 return None
-            at = _headers(content, at, size)[1] - 1
-        if at + 1 != end or found != offset:
+            at = end
+        if stop == count:
+            break
+        repeats, delta, headers = _repeats(content, start, end, stop, count - stop)
+        if (headers_left := headers_left - headers) < 0:
             return None
-        at = end
+        index, at, latest = stop + repeats, end + repeats * (end - start), max(latest, delta)
+        stretch = 1 if repeats else 4 * stretch
     return (latest, has_keys) if at == len(content) else None
+
+
+def _repeats(content: bytes, start: int, end: int, index: int, most: int) -> tuple[int, int, int]:
+    """Find the valid records from `end` on that have the layout of the valid one before them.
+
+    Return their number, their highest relative timestamp, and the number of their headers. The
+    first has the offset `index`. Such records form a table, and one slice reads a whole column.
+    """
+    stride = end - start
+    most = min(most, _MAX_REPEATS, (len(content) - end) // stride)
+    if most < _MIN_REPEATS or content[end + (_MIN_REPEATS - 1) * stride] != content[start]:
+        return _NO_REPEATS
+    times, offsets, sizes, headers = _layout(content, start)
+    most = min(most, len(_offset_bytes(len(offsets), 0)) - index)
+    for at in sizes:
+        if most < _MIN_REPEATS:
+            return _NO_REPEATS
+        column = content[at + stride : end + most * stride : stride]
+        if column != (expected := content[at : at + 1]) * most:
+            most -= len(column.lstrip(expected))
+    if most < _MIN_REPEATS:
+        return _NO_REPEATS
+    stop = end + most * stride
+    for place, at in enumerate(offsets):
+        expected = _offset_bytes(len(offsets), place)[index : index + most]
+        if content[at + stride : stop : stride] != expected:
+            return _NO_REPEATS
+    *lower, last = [content[at + stride : stop : stride] for at in times]
+    if not last.isascii() or any(column.translate(None, _CONTINUED) for column in lower):
+        return _NO_REPEATS
+    highest = max(zip(last, *lower[::-1], strict=True))[::-1] if lower else [max(set(last))]
+    delta = _varint(bytes(highest), 0)[0]
+    # The highest varint has the highest timestamp, unless it stands for a negative number.
+    return (most, delta, most * headers) if delta >= 0 else _NO_REPEATS
+
+
+def _layout(content: bytes, start: int) -> tuple[range, range, list[int], int]:
+    """Return where a valid record has its timestamp, its offset, and all its sizes and counts.
+
+    The last item is the number of its headers.
+    """
+    attributes_at = _unsigned(content, start)[1]
+    offset_at = _unsigned(content, attributes_at + 1)[1]
+    at = key_at = _unsigned(content, offset_at)[1]
+    sizes = [*range(start, attributes_at)]
+    field = headers = 0
+    while field < 3 + 2 * headers:  # the key, the value, the count, and two for each header
+        number, after = _varint(content, at)
+        sizes += range(at, after)
+        if field == 2:
+            headers, at = number, after
+        else:
+            at = after + max(number, 0)
+        field += 1
+    return range(attributes_at + 1, offset_at), range(offset_at, key_at), sizes, headers
+
+
+@cache
+def _offset_bytes(width: int, place: int) -> bytes:
+    """Return the byte at `place` of each offset's varint, for the offsets that fit into `width`."""
+    continued = 0x80 if place + 1 < width else 0
+    encoded = range(0, min(1 << 7 * width, 2 * _MAX_REPEATED_OFFSET), 2)
+    return bytes(one >> 7 * place & 0x7F | continued for one in encoded) if width <= 3 else b""
 
 
 def _parse(content: bytes, header: BatchHeader) -> list[Record]:
