@@ -13,7 +13,7 @@ from broker.protocols.handler import HandlerContext
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.consumers import Consumers, Seeks
-from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader
+from broker.protocols.pulsar.frames import MAX_COMMAND_BYTES, FrameReader, SendIds
 from broker.protocols.pulsar.index_support import Guesses
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.lookups import Lookups
@@ -93,22 +93,24 @@ class PulsarConnection(asyncio.Protocol):
 
     def _handle(self, data: bytes) -> None:
         """Handle the commands in order, and consecutive batches together."""
-        sends: list[tuple[pb.Send, memoryview]] = []
+        sends: list[SendIds] = []
+        batches: list[memoryview] = []
         try:
             for name, body, batch in self._reader.feed(data):
                 if name == "send" and self._is_connected:
-                    sends.append((body, batch))
+                    sends.append(body)
+                    batches.append(batch)
                     continue
                 if sends:
-                    earlier = sends
-                    sends = []
-                    self._producers.send(earlier)
+                    earlier = sends, batches
+                    sends, batches = [], []
+                    self._producers.send(*earlier)
                 if (handle := self._commands.get(name)) is None:
                     raise InvalidFrame(f"unexpected command {name}")
                 handle(body)
         finally:  # also the batches before an invalid frame
             if sends:
-                self._producers.send(sends)
+                self._producers.send(sends, batches)
 
     # --- logging in
 

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from crc32c import crc32c
@@ -18,27 +17,56 @@ from magnetar.entry import (
     pulsar,
 )
 from magnetar.entry.encode import wrap_foreign
-from magnetar.entry.pulsar_message_pb2 import Metadata
-from magnetar.errors import InvalidArgument, MessageTooLarge, NotSupported
+from magnetar.errors import InvalidArgument, InvalidFrame, MessageTooLarge, NotSupported
 
 MIN_MESSAGE_BYTES: Final = 6
 """The size of an empty message in a batch."""
 _PULSAR: Final = int(WireProtocol.PULSAR)
+_OPTIONS: Final = frozenset(
+    {
+        "marker_type",
+        "chunks",
+        "messages",
+        "compression",
+        "encryption_keys",
+        "deliver_at_ms",
+        "replicate_to",
+        "transaction_low",
+        "transaction_high",
+    }
+)
+"""The fields of the metadata without which `_read_options` changes and refuses nothing."""
+_MIN_MERGED_BATCHES: Final = 4
 
 
-@dataclass(slots=True)
 class Inbound:
-    """A checked batch. `deliver_at_ms` is 0 unless it is due later."""
+    """A batch with a valid checksum and metadata. `_read_options` completes it.
 
-    batch: memoryview
-    metadata: Metadata
-    payload: memoryview
-    messages: int
-    uncompressed_bytes: int
-    deliver_at_ms: int
-    is_chunk: bool
-    is_opaque: bool
+    Raises InvalidFrame or ChecksumMismatch.
+    """
+
+    messages = 1
+    deliver_at_ms = 0
+    """It is 0 unless the batch is due later."""
+    is_chunk = False
+    is_opaque = False
     """Whether it is a chunk or encrypted."""
+    needs_columns = False
+    """Whether it has fields on which the broker acts."""
+    names_transaction = False
+
+    def __init__(self, batch: memoryview) -> None:
+        checksum, encoded, payload_at = pulsar.head_of(batch)
+        self.batch = batch
+        self.encoded_metadata = encoded
+        self.metadata = pulsar.parse_metadata(encoded)
+        self.uncompressed_bytes = len(batch) - payload_at
+        if crc32c(batch[pulsar.CHECKED_FROM :]) != checksum:
+            raise ChecksumMismatch("a batch was damaged in transit; send it again")
+
+    @property
+    def payload(self) -> memoryview:
+        return self.batch[pulsar.PREFIX.size + len(self.encoded_metadata) :]
 
     @property
     def sequence_ids(self) -> tuple[int, int]:
@@ -60,7 +88,7 @@ class Inbound:
         Raises InvalidFrame if the batch must be read, and is malformed.
         """
         metadata = self.metadata
-        if self.deliver_at_ms or metadata.replicate_to:  # the broker acts on these columns
+        if self.needs_columns:
             columns = pulsar.to_columns(
                 metadata,
                 self.payload,
@@ -76,9 +104,9 @@ class Inbound:
             self.batch,
             producer_name,
             sequence_ids,
-            count=self.messages,
-            publish_time_ms=metadata.publish_time_ms & pulsar.MAX_NUMBER,
-            uncompressed_bytes=self.uncompressed_bytes,
+            self.messages,
+            metadata.publish_time_ms & pulsar.MAX_NUMBER,
+            self.uncompressed_bytes,
         )
 
 
@@ -87,9 +115,44 @@ def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
 
     Raises InvalidFrame, ChecksumMismatch, InvalidArgument or NotSupported.
     """
-    metadata, payload = pulsar.split(batch)
-    if crc32c(batch[pulsar.CHECKED_FROM :]) != pulsar.PREFIX.unpack_from(batch)[1]:
-        raise ChecksumMismatch("a batch was damaged in transit; send it again")
+    _read_options(checked := Inbound(batch), wall_ms)
+    return checked
+
+
+def check_batches(
+    batches: Iterable[memoryview], wall_ms: Callable[[], int]
+) -> list[Inbound | None]:
+    """Return what `check_batch` would for each batch, or None where it raises an error."""
+    results: list[Inbound | None] = []
+    encoded = []
+    is_large = False
+    for batch in batches:
+        try:
+            results.append(checked := Inbound(batch))
+        except InvalidFrame:
+            results.append(None)
+        else:
+            encoded.append(checked.encoded_metadata)
+            if checked.uncompressed_bytes > MAX_UNCOMPRESSED_BYTES:
+                is_large = True
+    if is_large or len(encoded) < _MIN_MERGED_BATCHES or _has_options(encoded):
+        for index, one in enumerate(results):
+            try:
+                if one is not None:
+                    _read_options(one, wall_ms)
+            except (InvalidArgument, NotSupported):
+                results[index] = None
+    return results
+
+
+def _has_options(encoded: list[bytes]) -> bool:
+    """Protobuf merges valid messages that are joined, so the result has every field of each."""
+    merged = pulsar.parse_metadata(b"".join(encoded))
+    return any(field.name in _OPTIONS for field, _ in merged.ListFields())
+
+
+def _read_options(checked: Inbound, wall_ms: Callable[[], int]) -> None:
+    metadata = checked.metadata
     if metadata.HasField("marker_type"):
         raise NotSupported("markers are not supported; send the message without")
     # Reading a field of a protobuf message is slow, so each is read at most once.
@@ -98,7 +161,9 @@ def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
     compression = metadata.compression
     is_opaque = is_chunk or bool(metadata.encryption_keys)
     is_readable = not is_opaque or (messages == 1 and not compression)
-    size_bytes = metadata.uncompressed_bytes if compression and is_readable else len(payload)
+    if compression and is_readable:
+        checked.uncompressed_bytes = metadata.uncompressed_bytes
+    size_bytes = checked.uncompressed_bytes
     if size_bytes > MAX_UNCOMPRESSED_BYTES:
         raise MessageTooLarge(
             f"the batch has {size_bytes:,} bytes before compression; send at most"
@@ -113,7 +178,13 @@ def check_batch(batch: memoryview, wall_ms: Callable[[], int]) -> Inbound:
             )
     if compression > 4:
         raise NotSupported(f"unknown compression {compression}; use LZ4, zlib, Zstandard or Snappy")
-    if (due_ms := metadata.deliver_at_ms) and due_ms <= wall_ms():
-        due_ms = 0
-    count = messages if is_readable else 1
-    return Inbound(batch, metadata, payload, count, size_bytes, due_ms, is_chunk, is_opaque)
+    if messages != 1 and is_readable:
+        checked.messages = messages
+    if is_opaque:
+        checked.is_opaque, checked.is_chunk = True, is_chunk
+    if (due_ms := metadata.deliver_at_ms) and due_ms > wall_ms():
+        checked.deliver_at_ms = due_ms
+    if checked.deliver_at_ms or metadata.replicate_to:
+        checked.needs_columns = True
+    if metadata.transaction_low or metadata.transaction_high:
+        checked.names_transaction = True

@@ -18,8 +18,8 @@ from broker.api.requests import Access, AccessMode, ChecksumMismatch, Receipt
 from broker.protocols.pulsar import commands_pb2 as pb
 from broker.protocols.pulsar.client import NO_REQUEST, Client
 from broker.protocols.pulsar.errors import Code, error_fields
-from broker.protocols.pulsar.frames import ReceiptEncoder, text
-from broker.protocols.pulsar.inbound import Inbound, check_batch
+from broker.protocols.pulsar.frames import SendIds, decode_send, encode_receipt, text
+from broker.protocols.pulsar.inbound import Inbound, check_batch, check_batches
 from broker.protocols.pulsar.login import ConnectionLogin
 from broker.protocols.pulsar.message_ids import receipt_id
 from broker.protocols.pulsar.schemas import schema_of, version_bytes
@@ -47,6 +47,7 @@ from magnetar.errors import (
     TransactionAborted,
 )
 from magnetar.topic import TopicName
+from magnetar.varint import varint
 from serverlib.runtime.cycles import free_when_unused
 from serverlib.runtime.log_throttle import LogThrottle
 
@@ -68,7 +69,8 @@ class Producers:
     def __init__(self, client: Client, login: ConnectionLogin) -> None:
         self.client = client
         self.login = login
-        self._all: dict[int, Producer] = {}
+        self._all: dict[bytes, Producer] = {}
+        """The producers by the varints of their ids, which is how `SendIds` has them."""
         self._waiting_bytes = 0
         self._pause: asyncio.Task[None] | None = None
         self._open_errors: dict[int, str] = {}
@@ -80,32 +82,27 @@ class Producers:
                 "error", request_id=request.request_id, code=Code.QUOTA_EXCEEDED, message=message
             )
             return
-        if (before := self._all.get(request.producer_id)) is not None:
+        key = varint(request.producer_id)
+        if (before := self._all.get(key)) is not None:
             before.discard()  # the client has given up waiting for it
-        producer = self._all[request.producer_id] = Producer(self, request.producer_id)
+        producer = self._all[key] = Producer(self, request.producer_id)
         self.client.streams += 1
         producer.start(request)
 
-    def send(self, sends: list[tuple[pb.Send, memoryview]]) -> None:
+    def send(self, sends: list[SendIds], batches: list[memoryview]) -> None:
         """Pass each batch to its producer. A batch for an unknown id is dropped.
 
-        The checks have their own loop, because short loops stay in the processor's caches.
+        The checks come first, but a producer refuses a batch only after its earlier ones.
         """
-        wall_ms = self.client.broker.clock.wall_ms
-        valid: list[Inbound | None] = []
-        for _, batch in sends:
-            try:
-                valid.append(check_batch(batch, wall_ms))
-            except (InvalidArgument, NotSupported):
-                valid.append(None)  # its producer refuses it, after the earlier ones
-        for (request, batch), checked in zip(sends, valid, strict=True):
+        for index, checked in enumerate(check_batches(batches, self.client.broker.clock.wall_ms)):
+            request = sends[index]
             # The client may not have read yet that the producer was closed.
-            if (producer := self._all.get(request.producer_id)) is not None:
-                producer.send(request, batch, checked)
+            if (producer := self._all.get(request[0])) is not None:
+                producer.send(request, batches[index], checked)
 
     def close(self, request: pb.StreamRequest) -> None:
         """Close a producer. An unknown id counts as success."""
-        if (producer := self._all.get(request.stream_id)) is None:
+        if (producer := self._all.get(varint(request.stream_id))) is None:
             self.client.send("success", request_id=request.request_id)
         else:
             producer.close(request.request_id)
@@ -116,7 +113,7 @@ class Producers:
 
     def remove(self, producer: Producer) -> None:
         """Free the id and the credentials of a discarded producer."""
-        del self._all[producer.id]
+        del self._all[varint(producer.id)]
         self.client.streams -= 1
         self.login.forget(producer)
 
@@ -159,13 +156,12 @@ class Producer:
         self._client = producers.client
         self._session: ProducerSession | None = None
         self._wall_ms = producers.client.broker.clock.wall_ms
-        self._receipts = ReceiptEncoder(producer_id)
         self._traffic = TenantUse()
         self._ids = UnorderedIds(-1)
         self._task: asyncio.Task[None] | None = None
-        self._waiting: deque[tuple[pb.Send, memoryview]] = deque()
+        self._waiting: deque[tuple[SendIds, memoryview]] = deque()
         self._account = Account(producers.client.broker.memory.pulsar, tenant="")
-        self._refused: tuple[pb.Send, MagnetarError] | None = None
+        self._refused: tuple[SendIds, MagnetarError] | None = None
         self._close_request: int | None = None
         self._is_open = self._is_discarded = self._has_chunks = False
         self._may_resend = False
@@ -264,7 +260,7 @@ class Producer:
 
     # --- sending
 
-    def send(self, request: pb.Send, batch: memoryview, checked: Inbound | None) -> None:
+    def send(self, request: SendIds, batch: memoryview, checked: Inbound | None) -> None:
         """Publish a batch, or queue it if the topic is congested. A closing producer drops it."""
         session = self._session
         if (
@@ -303,7 +299,7 @@ class Producer:
             return False
         return session.policies.deduplication and not session.policies.deduplication_is_set
 
-    async def _compare(self, session: ProducerSession, request: pb.Send, batch: memoryview) -> None:
+    async def _compare(self, session: ProducerSession, request: SendIds, batch: memoryview) -> None:
         """Restart the deduplication if this batch has a stored id but is another batch (P1)."""
         try:
             checked = check_batch(batch, self._wall_ms)
@@ -311,7 +307,7 @@ class Producer:
         except (InvalidArgument, NotSupported):
             return  # `_publish` refuses it
         last, delayed = checked.sequence_ids[1], bool(checked.deliver_at_ms)
-        transaction_id = transaction_id_of(request, checked.metadata)
+        transaction_id = transaction_id_of(decode_send(request), checked.metadata)
         source = session.source_for(delayed=delayed)
         if session.barred or not source.has(last, transaction_id, if_forgotten=True):
             return
@@ -328,15 +324,17 @@ class Producer:
             session.bar()
 
     def _publish(
-        self, session: ProducerSession, request: pb.Send, batch: memoryview, checked: Inbound | None
+        self, session: ProducerSession, request: SendIds, batch: memoryview, checked: Inbound | None
     ) -> None:
         if session.barred:
             return
         try:
             checked = checked or check_batch(batch, self._wall_ms)
-            self._has_chunks |= checked.is_chunk
-            # Go's client names the transaction only in the command.
-            transaction_id = transaction_id_of(request, checked.metadata)
+            if checked.is_chunk:
+                self._has_chunks = True
+            transaction_id = 0
+            if request[-1] or checked.names_transaction:  # Go's client names it only in the command
+                transaction_id = transaction_id_of(decode_send(request), checked.metadata)
             source = session.source
             ids = None if source.automatic else self._ids_of(session, checked, transaction_id)
             stored, header = checked.encode(source.name, ids)
@@ -348,7 +346,7 @@ class Producer:
             self._finish_if_done()
         else:
             self._traffic.count_in(checked.messages, len(batch))
-            session.publish_or_end(stored, header, request, is_plain=not checked.is_opaque)
+            session.publish_or_end(stored, header, request, not checked.is_opaque)
 
     def _ids_of(
         self, session: ProducerSession, checked: Inbound, transaction_id: int
@@ -376,7 +374,8 @@ class Producer:
                 self._refused = request, receipt.error
                 self._finish()
                 return
-            self._client.write(self._receipts.encode(request, *receipt_id(receipt)))
+            ledger_id, entry_id = receipt_id(receipt)
+            self._client.write(encode_receipt(request, ledger_id, entry_id))
         if self._close_request is not None or (self._session and self._session.barred):
             self._finish_if_done()
 
@@ -411,10 +410,10 @@ class Producer:
         else:
             self._client.send("success", request_id=self._close_request)
 
-    def _report(self, request: pb.Send, error: MagnetarError) -> None:
+    def _report(self, ids: SendIds, error: MagnetarError) -> None:
         if isinstance(error, BacklogQuotaExceeded | TopicTerminated):
             return  # the client gets this error when it opens the producer again
-        fields = error_fields(error)
+        request, fields = decode_send(ids), error_fields(error)
         if isinstance(error, TransactionAborted):
             fields["code"] = Code.NOT_ALLOWED  # after other codes, clients send the batch again
         must_give_up = fields["code"] == Code.NOT_ALLOWED and self._client.is_cpp_client

@@ -167,7 +167,6 @@ class ProducerSession(Producer):
         batch: Buffer,
         header: EntryHeader | None = None,
         request: object = None,
-        *,
         is_plain: bool = False,
     ) -> None:
         """Like `publish`, but an error ends only this session, and not its whole connection.

@@ -229,13 +229,7 @@ def encode_foreign(
     `sequence_ids` is the range by which the broker finds duplicates, or None to store it anyway.
     """
     return wrap_foreign(
-        protocol,
-        batch,
-        producer_name,
-        sequence_ids,
-        count=count,
-        publish_time_ms=publish_time_ms,
-        uncompressed_bytes=uncompressed_bytes,
+        protocol, batch, producer_name, sequence_ids, count, publish_time_ms, uncompressed_bytes
     )[0]
 
 
@@ -244,7 +238,6 @@ def wrap_foreign(
     batch: bytes | memoryview,
     producer_name: str,
     sequence_ids: tuple[int, int] | None,
-    *,
     count: int,
     publish_time_ms: int,
     uncompressed_bytes: int,

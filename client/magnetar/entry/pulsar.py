@@ -38,6 +38,7 @@ from magnetar.errors import InvalidArgument, InvalidFrame, MessageTooLarge
 
 MAGIC: Final = 0x0E01
 PREFIX: Final = struct.Struct(">HII")
+_PREFIX_BYTES: Final = PREFIX.size
 CHECKED_FROM: Final = 6
 """The offset of the first byte that the checksum covers."""
 MAX_NUMBER: Final = (1 << 62) - 1
@@ -56,11 +57,18 @@ AnyMetadata = Metadata | MessageMetadata
 
 def split(batch: memoryview) -> tuple[Metadata, memoryview]:
     """Return a batch's metadata and payload. Raises InvalidFrame; the checksum is not verified."""
-    magic, _, size = PREFIX.unpack_from(batch) if len(batch) >= PREFIX.size else (0, 0, 0)
-    end = PREFIX.size + size
-    if magic != MAGIC or end > len(batch):
+    _, encoded, payload_at = head_of(batch)
+    return parse_metadata(encoded), batch[payload_at:]
+
+
+def head_of(batch: memoryview) -> tuple[int, bytes, int]:
+    """Return a batch's checksum, encoded metadata and payload offset. Raises InvalidFrame."""
+    size_bytes = len(batch)
+    magic, checksum, size = PREFIX.unpack_from(batch) if size_bytes >= _PREFIX_BYTES else (0, 0, 0)
+    end = _PREFIX_BYTES + size
+    if magic != MAGIC or end > size_bytes:
         raise InvalidFrame("invalid Pulsar batch: it must begin with a checksum and its metadata")
-    return parse_metadata(batch[PREFIX.size : end].tobytes()), batch[end:]
+    return checksum, batch[_PREFIX_BYTES:end].tobytes(), end
 
 
 def parse_metadata(encoded: bytes) -> Metadata:

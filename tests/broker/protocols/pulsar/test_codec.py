@@ -10,7 +10,7 @@ import pytest
 
 from broker.api.requests import Delivery, MessagePosition
 from broker.protocols.pulsar.commands_pb2 import MessageId
-from broker.protocols.pulsar.frames import FrameReader, encode
+from broker.protocols.pulsar.frames import FrameReader, decode_send, encode
 from broker.protocols.pulsar.inbound import check_batch
 from broker.protocols.pulsar.message_ids import acknowledged_position, words_of
 from broker.protocols.pulsar.outbound import PartForm, batches_of
@@ -37,7 +37,8 @@ def test_frames_do_not_depend_on_how_the_bytes_arrive(seed):
     stream = b"".join(encode("send", len(one), sequence_id=n) + one for n, one in sent)
     while stream:
         size = random.choice((1, 3, 8, 200, 2_000))
-        found += [(body.sequence_id, bytes(one)) for _, body, one in reader.feed(stream[:size])]
+        commands = reader.feed(stream[:size])
+        found += [(decode_send(ids).sequence_id, bytes(one)) for _, ids, one in commands]
         stream = stream[size:]
 
     assert found == sent
