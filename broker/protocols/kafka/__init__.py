@@ -20,6 +20,7 @@ The sessions:
 
 - `handler`: opens the port.
 - `connection`: reads a client's requests, and responds in their order.
+- `produce_turn`: handles the small Produce requests of all connections together.
 - `large_requests`: reads a produce request above the size limit, and skips what does not fit.
 - `idle_timer`: times the waits of a connection.
 - `client`: what the sessions of a connection share: its namespace and credentials.

@@ -169,6 +169,7 @@ APIS: Final = {
         Api(92, 0, 0, 0, shares.DeleteOffsetsRequest, shares.DeleteOffsetsResponse),
     )
 }
+_CLIENT_ID_AT: Final = REQUEST_HEADER.size
 
 
 class Header(NamedTuple):
@@ -190,24 +191,32 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
 
     For a newer version of ApiVersions, the message is None, and the header has version 0.
     """
-    reader = Reader(frame)
     try:
-        key, version, correlation_id, id_bytes = reader.unpack(REQUEST_HEADER)
+        key, version, correlation_id, id_bytes = REQUEST_HEADER.unpack_from(frame)
         if key == API_VERSIONS.key and version > API_VERSIONS.max_version:
             return Header(API_VERSIONS, 0, correlation_id), None
         api = APIS.get(key)
         if api is None or not api.min_version <= version <= api.max_version:
             raise InvalidFrame(f"unsupported request with API key {key} and version {version}")
-        client_id = frame[reader.skip(max(id_bytes, 0))].decode(errors="ignore")
-        header = Header(api, version, correlation_id, client_id)
+        at = _CLIENT_ID_AT + id_bytes if id_bytes > 0 else _CLIENT_ID_AT
+        if at > len(frame):
+            raise IndexError
+        client_id = frame[_CLIENT_ID_AT:at].decode("utf-8", "ignore")
+        header = tuple.__new__(Header, (api, version, correlation_id, client_id))  # faster
         if is_flexible := header.is_flexible:
-            reader.skip_tags()
+            at = _after_tags(frame, at) if frame[at] else at + 1
     except (IndexError, struct.error):
         raise InvalidFrame("invalid request: its header is truncated") from None
     request = None
     if api is PRODUCE and version == produce_codec.VERSION:
-        request = produce_codec.decode_request(frame, reader.at)
-    return header, request or decode(api.request, version, is_flexible, reader)
+        request = produce_codec.decode_request(frame, at)
+    return header, request or decode(api.request, version, is_flexible, Reader(frame, at))
+
+
+def _after_tags(frame: bytes, at: int) -> int:
+    reader = Reader(frame, at)
+    reader.skip_tags()
+    return reader.at
 
 
 def response_frame(header: Header, response: object) -> bytes:

@@ -40,6 +40,7 @@ from broker.protocols.kafka.messages import (
 )
 from broker.protocols.kafka.messages import transactions as txn
 from broker.protocols.kafka.produce import Pending, Producers
+from broker.protocols.kafka.produce_turn import ProduceTurn
 from broker.protocols.kafka.quotas import Quotas
 from broker.protocols.kafka.share_fetch import ShareSessions
 from broker.protocols.kafka.share_groups import ShareGroups
@@ -76,6 +77,7 @@ SMALL_REQUEST_BYTES: Final = 64 << 10
 STALL_TIMEOUT_S: Final = 5.0
 """How long a client may be silent inside such a request, if others wait for its room."""
 REQUESTS_PER_TURN: Final = 16
+_SIZE_BYTES: Final = SIZE.size
 
 Handle = Callable[[Any], Awaitable[object]]
 """Returns a response, a `Pending` one, or None if the request has none."""
@@ -93,7 +95,10 @@ _closings = LogThrottle()
 class KafkaConnection(asyncio.Protocol):
     """One client's connection. `connections` has all that are open at this broker."""
 
-    def __init__(self, context: HandlerContext, connections: set[OpenConnection]) -> None:
+    def __init__(
+        self, context: HandlerContext, connections: set[OpenConnection], turn: ProduceTurn
+    ) -> None:
+        self._turn = turn
         self._context = context
         self._connections = connections
         self._limits = context.broker.settings.kafka
@@ -105,7 +110,7 @@ class KafkaConnection(asyncio.Protocol):
         self._awaits_request = False
         """Whether the task waits for the start of the next request."""
         self._begun: Pending | None = None
-        """A Produce request that was begun as it arrived, and that the task must finish."""
+        """A Produce request that the turn has begun, and that the task must finish."""
         self._small_bytes = min(self._limits.max_request_bytes, SMALL_REQUEST_BYTES)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -117,7 +122,7 @@ class KafkaConnection(asyncio.Protocol):
         self._client = Client(self._context, connection, certificate_of(transport))
         self._client.listener = listener_of(self._context.broker, transport)
         self._login = Login(self._client)
-        self._producers = Producers(self._client, self._respond)
+        self._producers = Producers(self._client, partial(self._turn.respond_soon, self))
         self._shares = ShareSessions(self._client)
         self._fetches = Fetches(self._client)
         self._handlers = _handlers(self._client, self._login, self._producers, self._fetches)
@@ -129,7 +134,10 @@ class KafkaConnection(asyncio.Protocol):
         self._task.add_done_callback(self._ended)
 
     def data_received(self, data: bytes) -> None:
-        if self._awaits_request and not self._received and self._begin_produce(data):
+        received = self._received
+        if self._awaits_request and not received and len(data) <= self._small_bytes:
+            received += data
+            self._turn.begin_soon(self)
             return
         memory = self._context.broker.memory
         ahead_bytes = (
@@ -137,25 +145,33 @@ class KafkaConnection(asyncio.Protocol):
         )
         if self._request.size_bytes:
             self._stall.restart()
-        if self._received.add(data, ahead_bytes):
+        if received.add(data, ahead_bytes):
             self._changed.wake()
 
-    def _begin_produce(self, data: bytes) -> bool:
-        """Take data that is one small Produce request. The task is woken only if it must wait."""
-        if len(data) - SIZE.size > self._small_bytes:
-            return False
-        frame = bytes(data[SIZE.size :])
-        is_produce = frame.startswith(PRODUCE_KEY) and SIZE.unpack_from(data)[0] == len(frame)
-        if not (is_produce and self._may_continue()):
-            return False
-        if not self._login.is_in_use or self._login.expects_bare_token or self._task.cancelling():
-            return False
-        try:
-            header, request = parse_request(frame)
-        except FAILURES:
-            return False
-        if header.client_id != self._client.header.client_id or not request.acks:
-            return False
+    def take_produce(self) -> tuple[Header, records.ProduceRequest] | None:
+        """Take the received bytes if they are one small Produce request, or else wake the task."""
+        received = self._received
+        size_bytes = len(received) - _SIZE_BYTES
+        is_produce = (
+            received.startswith(PRODUCE_KEY, _SIZE_BYTES)
+            and SIZE.unpack_from(received)[0] == size_bytes <= self._small_bytes
+        )
+        login = self._login
+        may_begin = self._awaits_request and login.is_in_use and not login.expects_bare_token
+        if is_produce and may_begin and self._may_continue() and not self._task.cancelling():
+            try:
+                header, request = parse_request(bytes(received[_SIZE_BYTES:]))
+            except FAILURES:
+                pass  # the task reports it
+            else:
+                if request.acks and header.client_id == self._client.header.client_id:
+                    received.clear()
+                    return header, request
+        self._changed.wake()
+        return None
+
+    def begin_produce(self, header: Header, request: records.ProduceRequest) -> None:
+        """Submit the batches of `take_produce`. The task is woken only if they must wait."""
         pending = self._producers.begin(request)
         self._idle.restart()
         self._responses.append((header, pending))
@@ -165,7 +181,6 @@ class KafkaConnection(asyncio.Protocol):
             self._changed.wake()
         elif not pending.progress.missing:
             self._respond()
-        return True
 
     def pause_writing(self) -> None:
         self._is_write_paused = True
@@ -202,6 +217,14 @@ class KafkaConnection(asyncio.Protocol):
     def _log_closing(self, reason: str) -> None:
         if _closings.should_log((address := self._client.address).host):
             _log.info("closing the connection of Kafka client %s: %s", address, reason)
+
+    def fail(self) -> None:
+        """Log the exception that is being handled, and drop the connection."""
+        self._log_failure()
+        self.abort()
+
+    def _log_failure(self) -> None:
+        _log.exception("a request of Kafka client %s failed", self._client.address)
 
     def abort(self) -> None:
         self._task.cancel()
@@ -243,7 +266,7 @@ class KafkaConnection(asyncio.Protocol):
             if isinstance(error, TimeoutError):
                 self._transport.abort()
         except Exception:
-            _log.exception("a request of Kafka client %s failed", self._client.address)
+            self._log_failure()
 
     async def _handle_all(self) -> None:
         while True:
@@ -317,7 +340,7 @@ class KafkaConnection(asyncio.Protocol):
         return frame
 
     async def _await_request(self) -> None:
-        """Wait for the start of a request, or finish one that `_begin_produce` has left."""
+        """Wait for the start of a request, or finish one that `begin_produce` has left."""
         self._received.want(SIZE.size)
         self._idle.restart()
         self._awaits_request = True
@@ -376,7 +399,10 @@ class KafkaConnection(asyncio.Protocol):
         return self._changed.wait()
 
     def _respond(self) -> None:
-        """Send the responses in request order, up to the first one that is not ready."""
+        self.write(self.take_responses())
+
+    def take_responses(self) -> bytes:
+        """Encode the responses in request order, up to the first one that is not ready."""
         responses, frames = self._responses, []
         if len(responses) >= self._limits.max_requests:
             self._changed.wake()
@@ -388,8 +414,11 @@ class KafkaConnection(asyncio.Protocol):
                 response = response.response
             responses.popleft()
             frames.append(response_frame(header, response))
+        return b"".join(frames)
+
+    def write(self, frames: bytes) -> None:
         if frames and not self._transport.is_closing():
-            self._transport.write(b"".join(frames))
+            self._transport.write(frames)
             self._unsent.count(self._client.namespace.tenant)
 
 

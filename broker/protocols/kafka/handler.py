@@ -8,6 +8,7 @@ from functools import partial
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.connection import KafkaConnection
+from broker.protocols.kafka.produce_turn import ProduceTurn
 from broker.protocols.tcp_port import TcpHandler
 from metadata.brokers import KAFKA
 
@@ -18,4 +19,4 @@ class KafkaHandler(TcpHandler):
     protocol = KAFKA
 
     def connection_factory(self, context: HandlerContext) -> Callable[[], asyncio.Protocol]:
-        return partial(KafkaConnection, context, self.connections)
+        return partial(KafkaConnection, context, self.connections, ProduceTurn())

@@ -40,9 +40,9 @@ class Inbound:
             self.batch,
             producer_name,
             sequence_ids,
-            count=self.records,
-            publish_time_ms=self.max_timestamp_ms,
-            uncompressed_bytes=len(self.content),
+            self.records,
+            self.max_timestamp_ms,
+            len(self.content),
         )
 
 

@@ -170,9 +170,12 @@ class Producers:
         topics = []
         batches: list[Batch] = []
         for topic in request.topics:
-            results = [self._batch_of(topic.name, part, progress) for part in topic.partitions]
+            results: list[ProducedPartition] = []
             topics.append(ProducedTopic(topic.name, results))
-            batches += [one for one in results if type(one) is Batch and not one.error]
+            for part in topic.partitions:
+                results.append(result := self._batch_of(topic.name, part, progress))
+                if type(result) is Batch and not result.error:
+                    batches.append(result)
         if request.transactional_id is None and self.client.broker.memory.writes.is_low():
             del batches[: self._submit_ready(batches)]
         if not batches:
@@ -184,17 +187,17 @@ class Producers:
 
         Each step has its own loop, because short loops stay in the processor's caches.
         """
-        producers = []
+        ready = []
         for batch in batches:
             producer = self.open.get(batch.key)
             if producer is None or producer.must_wait(batch):
                 break
-            producers.append(producer)
+            ready.append((batch, producer))
         now_ms = self.client.broker.clock.wall_ms()
         room_bytes = TURN_BYTES
-        valid: list[Inbound] = []
+        valid = []
         refused = 0
-        for batch, producer in zip(batches, producers, strict=False):
+        for batch, producer in ready:
             try:
                 checked = check_records(batch.content, batch.header, producer.rules, now_ms)
             except FAILURES as error:
@@ -202,11 +205,11 @@ class Producers:
                 self._unyielded_bytes += TURN_BYTES  # it may have been decompressed
                 refused = 1
                 break
-            valid.append(checked)
+            valid.append((batch, producer, checked))
             room_bytes -= len(checked.content)
             if room_bytes <= 0:
                 break
-        for batch, producer, checked in zip(batches, producers, valid, strict=False):
+        for batch, producer, checked in valid:
             try:
                 self._publish(batch, producer, checked, now_ms)
             except FAILURES as error:

@@ -10,6 +10,7 @@ from functools import partial
 
 from broker.protocols.handler import HandlerContext
 from broker.protocols.kafka.connection import KafkaConnection
+from broker.protocols.kafka.produce_turn import ProduceTurn
 from magnetar.runtime.network import Address
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.compaction.world import CompactingBroker, config_with_faults
@@ -32,7 +33,7 @@ async def serve_kafka(process) -> None:
     context = HandlerContext("", process.broker, None, (), None)
 
     def accept(link: Side):
-        connection = KafkaConnection(context, set())
+        connection = KafkaConnection(context, set(), ProduceTurn())
         connection.connection_made(Transport(link))
         return connection.data_received, lambda: connection.connection_lost(None)
 

@@ -21,7 +21,7 @@ def numbered(sequence: int, producer_id: int = 9) -> bytes:
 
 
 class Pipeline:
-    """Gives a connection's handler one request per read, which a socket does not guarantee."""
+    """Gives a connection's handler one request per turn, which a socket does not guarantee."""
 
     raw: RawClient
     connection: KafkaConnection
@@ -37,6 +37,7 @@ class Pipeline:
         self.is_reading = True
         for request in requests:
             self.connection.data_received(wire.request_frame(header, request))
+            self.connection._turn._begin()
         self.is_reading = False
         responses = [wire.parse_response(header, await self.raw.frame()) for _ in requests]
         results = [response.topics[0].partitions[0] for response in responses]
@@ -122,6 +123,7 @@ async def test_a_request_that_must_wait_is_dropped_if_its_client_has_disconnecte
     request = wire.produce("t", numbered(0, producer_id=8))
 
     pipeline.connection.data_received(wire.request_frame(wire.header_for(request), request))
+    pipeline.connection._turn._begin()
     pipeline.connection.connection_lost(None)
 
     await eventually(lambda: not loaded().publishing.producers)
