@@ -7,25 +7,18 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from magnetar.errors import CorruptRecord
+from magnetar.varint import varint
 
 FORMAT_VERSION = 1
 COMPRESS_FROM_BYTES = 48
 MAX_BITMAP_BYTES = 1 << 16
 
 
-def _write_varint(out: bytearray, value: int) -> None:
-    if value < 0:
-        raise ValueError(f"cannot write a negative number to a state record: {value}")
-    while value > 0x7F:
-        out.append(value & 0x7F | 0x80)
-        value >>= 7
-    out.append(value)
-
-
 @lru_cache(4_096)  # ledger ids are long, and a record repeats them
 def _varint(value: int) -> bytes:
-    _write_varint(out := bytearray(), value)
-    return bytes(out)
+    if value < 0:
+        raise ValueError(f"cannot write a negative number to a state record: {value}")
+    return varint(value)
 
 
 class Writer:
@@ -37,7 +30,7 @@ class Writer:
         self.out = bytearray((FORMAT_VERSION, kind))
 
     def number(self, value: int) -> None:
-        _write_varint(self.out, value)
+        self.out += _varint(value)
 
     def numbers(self, values: Sequence[int]) -> None:
         """Write each value as `number` does, with one call for all."""
@@ -58,7 +51,7 @@ class Writer:
             elif 0 <= value <= 0x7F:
                 self.out.append(value)
             else:
-                _write_varint(self.out, value)
+                self.out += _varint(value)
         return self
 
     def ranges(self, ranges: Sequence[tuple[int, int]]) -> Writer:
