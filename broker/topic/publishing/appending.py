@@ -7,7 +7,8 @@ stored in the log. A batch is confirmed once an ack quorum of bookies has stored
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 from typing import Final
 
 from broker.topic.log.topic_log import TopicLog
@@ -26,6 +27,7 @@ from magnetar.entry import EntryHeader, Flag
 from magnetar.errors import LedgerError, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from serverlib.next_turn import report_exception
 
 _DECIDED_FLAGS: Final = Flag.DELIVER_AT | Flag.TRANSACTION
 
@@ -133,12 +135,19 @@ class Appending:
         remember = self._state.sources.stored
         ledger_id = entries[0].ledger_id
         entry_id = entries[0].entry_id
+        sessions: dict[Producer, None] = {}
+        self._turn.next.call(partial(_send_receipts, sessions))
         size_bytes = self.count(batches)
         is_awaited = False
         for batch in batches:
             session = batch.session
             remember(session.source, batch, ledger_id, entry_id)
-            session.settle(batch, ledger_id, entry_id)
+            sessions[session] = None
+            batch.ledger_id = ledger_id
+            batch.entry_id = entry_id
+            batch.settled = True
+            if batch.request_id:
+                session.log_outcome(batch)
             entry_id += 1
             batch.body = b""
             if batch.waiting:
@@ -177,3 +186,11 @@ class Appending:
             self._log.memory.writes.written(size_bytes, duration_s)
         self._backpressure.release_if_below_limit()
         return size_bytes
+
+
+def _send_receipts(sessions: Iterable[Producer]) -> None:
+    for session in sessions:
+        try:
+            session.flush()
+        except Exception as error:  # the other producers still need their receipts
+            report_exception(error)

@@ -169,23 +169,29 @@ class Producer:
         entry_id: int = -1,
         error: MagnetarError | None = None,
     ) -> None:
-        """Record a batch's outcome. Receipts are still sent in the order of the batches."""
+        """Record the outcome of a batch that was not appended to the log.
+
+        Receipts are still sent in the order of the batches.
+        """
         receipt.ledger_id = ledger_id
         receipt.entry_id = entry_id
         receipt.error = error
         receipt.settled = True
         if receipt.request_id:
-            _log.debug(
-                "%s: %d messages of %r: %s",
-                self.topic,
-                receipt.count,
-                self.producer_name,
-                error or f"stored in entry {ledger_id}:{entry_id}",
-                extra={"request_id": receipt.request_id},
-            )
+            self.log_outcome(receipt)
         if not self._flush_scheduled and self.receipts[0] is receipt:
             self._flush_scheduled = True
             self._next_turn.call(self.flush)
+
+    def log_outcome(self, receipt: Receipt) -> None:
+        _log.debug(
+            "%s: %d messages of %r: %s",
+            self.topic,
+            receipt.count,
+            self.producer_name,
+            receipt.error or f"stored in entry {receipt.ledger_id}:{receipt.entry_id}",
+            extra={"request_id": receipt.request_id},
+        )
 
     def flush(self) -> None:
         """Send the completed receipts in order, stopping at the first pending receipt."""
