@@ -58,7 +58,7 @@ def machine() -> dict[str, Any]:
         "kernel": platform.release(),
         "python": platform.python_version(),
         "packages": versions,
-        "quorums": "ensemble 3, write 3, ack 2; fdatasync before every acknowledgement",
+        "quorums": "ensemble 3, write 3, ack 2; synced before every acknowledgement",
         "batches": "128 KB at most, formed while others are under way",
     }
 

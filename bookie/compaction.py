@@ -461,6 +461,7 @@ class Compactor:
             await job.step(len(batch))
             sequence += 1
             moved += [_Moved(one.offset, one.entry_ids) for one in batch]
+        await run.trim()  # zeros in a listed run count as corruption (R25)
         return moved
 
     def _update_index(self, run_id: FileId, live: list[bytes], moved: list[_Moved]) -> None:

@@ -8,6 +8,9 @@ Each commit header stores the *durable mark*: the position up to which the log w
 Replay uses it to tell corruption from a write that a crash interrupted. The last commit has no
 successor to record that it was synced, so an idle log writes an empty commit.
 
+A file is trimmed of the zeros behind its last commit before the next file is created, because
+replay takes zeros before the mark for corruption (R25).
+
     idle --append--> writing --synced, queue empty--> waiting --idle_mark_s--> empty commit
                      ^    |                                                          |
                      +----+ synced, records queued                         idle <----+
@@ -93,7 +96,8 @@ class Log:
         self._ended = asyncio.Event()
         self._ended.set()
         self._is_running = False
-        self._rolling: asyncio.Task[None] | None = None
+        self._file_change: asyncio.Task[None] | None = None
+        """The task that starts the next file, or trims the last one."""
         self._idle_timer: asyncio.TimerHandle | None = None
         self._began_s = self._committed_s = 0.0
         self._file: AppendFile | None = None
@@ -171,8 +175,8 @@ class Log:
         self._ended.set()
         if self._idle_timer is not None:
             self._idle_timer.cancel()
-        if self._rolling is not None:
-            self._rolling.cancel()
+        if self._file_change is not None:
+            self._file_change.cancel()
 
     # the steps of a commit
 
@@ -204,13 +208,13 @@ class Log:
             self._file.start_append(self._encode([]), partial(self._step, self._finish))
         elif self._roll_wanted or self._file.size_bytes >= self._limits.file_bytes:
             self._roll_wanted = False
-            self._rolling = self._loop.create_task(self._roll(), name="bookie log roll")
-            self._rolling.add_done_callback(partial(self._step, self._rolled))
+            self._file_change = self._loop.create_task(self._roll(), name="bookie log roll")
+            self._file_change.add_done_callback(partial(self._step, self._rolled))
         else:
             self._commit(self._take())
 
     def _rolled(self, rolling: asyncio.Task[None]) -> None:
-        self._rolling = None
+        self._file_change = None
         if rolling.cancelled():
             self.kill()
             return
@@ -257,6 +261,13 @@ class Log:
             self._advance()
         elif not isinstance(error, DiskFull):
             raise error
+        assert self._file is not None
+        self._file_change = self._loop.create_task(self._file.trim(), name="bookie log trim")
+        self._file_change.add_done_callback(partial(self._step, self._trimmed))
+
+    def _trimmed(self, trimming: asyncio.Task[None]) -> None:
+        if not trimming.cancelled():
+            trimming.result()
         self.kill()
 
     def _check_idle_in(self, delay_s: float) -> None:
@@ -305,6 +316,8 @@ class Log:
         return records, []
 
     async def _roll(self) -> None:
+        if self._file is not None:
+            await self._file.trim()
         file_id, file = await self._files.create()
         self._file, self._file_id = file, file_id
         self._nonce = self._random.getrandbits(64)

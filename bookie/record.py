@@ -2,7 +2,7 @@
 
 Integers are big-endian, and CRCs are CRC32C.
 
-    file    file header | commit | commit | ...
+    file    file header | commit | commit | ... | zeros, only until the file is finished (R25)
     commit  commit header | record | record | ...
 
     file header, 32 bytes

@@ -10,6 +10,9 @@ stores one, and so does the index. The highest of them, M, divides the log:
                are dropped. Readable ones may have been acknowledged, so they are copied into a
                new file and synced before the port opens.
 
+A file that was being written ends in zeros. After M they are unused space, and before M they are
+corruption like any other (R25).
+
 The bookie also reports its durable mark to the metadata store. A log that ends before that mark was
 restored from an older snapshot, or was truncated. The bookie then enters limbo too (R17).
 """
@@ -35,7 +38,7 @@ from bookie.record import (
     encode_files,
     parse_files,
 )
-from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
+from bookie.scan import Damage, FoundCommit, FoundRecord, is_zeroed_end, missing_before, scan_file
 from magnetar.errors import CorruptRecord, InvalidFrame
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import yield_to_loop
@@ -122,16 +125,20 @@ class Replay:
         for file_id in logs:
             if file_id < start.file_id:
                 continue
-            first = start.offset if file_id == start.file_id else 0
+            first = end = start.offset if file_id == start.file_id else 0
             for found in scan_file(self._files[file_id], file_id, first):
                 self._process(found)
                 scanned += 1
+                if isinstance(found, FoundCommit):
+                    end = found.header.end
                 if scanned % 64 == 0:
-                    end = found.end if isinstance(found, Damage) else found.header.end
                     self._files.replayed_bytes = before + end - first
                     await yield_to_loop()  # let sessions and health checks run meanwhile
-            before += self._files[file_id].size_bytes - first
+            before += end - first
             self._files.replayed_bytes = before
+        if any(damage.start == start for damage in self._damages):
+            # The length of a file with zeros does not show that it has all indexed commits (R25).
+            self._damages += missing_before(self._files[start.file_id], *start)
         self._end_of_logs(logs)
         for file_id in sorted(self._files.listed):
             # Damage can silently roll RocksDB back to before a compaction.
@@ -169,9 +176,8 @@ class Replay:
         outcome.mark = max(outcome.mark, header.mark)
         if found.is_intact:
             outcome.end = max(outcome.end, found.end)
-        if found.damaged_at is not None:
-            start = LogPosition(found.file_id, found.damaged_at)
-            self._damages.append(Damage(start, header.end))
+        if found.damage is not None:
+            self._damages.append(found.damage)
         self._tail.append(found)
         while self._tail and self._tail[0].end <= outcome.mark:
             self._apply(self._tail.pop(0))
@@ -191,6 +197,9 @@ class Replay:
             start = LogPosition(mark_file, self._files[mark_file].size_bytes)
             self._damages.append(Damage(start, outcome.mark.offset))
         for damage in self._damages:
+            file = self._files[damage.start.file_id]
+            if damage.start >= outcome.mark and is_zeroed_end(file, damage):
+                continue
             (outcome.corrupt if damage.start < outcome.mark else outcome.torn).append(damage)
         for commit in self._tail:
             self._carry(commit)
@@ -294,9 +303,8 @@ class Replay:
             if isinstance(found, Damage):
                 self._outcome.corrupt.append(found)
                 continue
-            if found.damaged_at is not None:
-                start = LogPosition(file_id, found.damaged_at)
-                self._outcome.corrupt.append(Damage(start, found.header.end))
+            if found.damage is not None:
+                self._outcome.corrupt.append(found.damage)
             for record in found.records:
                 if record.header.kind == RecordKind.ADD:
                     self._apply_add(file_id, record)

@@ -99,6 +99,13 @@ class FoundCommit:
         """The position after the commit."""
         return LogPosition(self.file_id, self.header.end)
 
+    @property
+    def damage(self) -> Damage | None:
+        """The part of the commit in which no record can be identified, if there is one."""
+        if self.damaged_at is None:
+            return None
+        return Damage(LogPosition(self.file_id, self.damaged_at), self.header.end)
+
 
 @dataclass(frozen=True, slots=True)
 class Damage:
@@ -129,6 +136,44 @@ def scan_file(file: Readable, file_id: FileId, start: int = 0) -> Iterator[Found
         nonce = header.nonce
         yield _commit(file, file_id, header)
         offset = header.end
+
+
+def is_zeroed_end(file: Readable, damage: Damage) -> bool:
+    """Return whether the region has only zeros, and reaches the end of the file.
+
+    After the durable mark, that is space for commits. Before it, it is a loss (R25).
+    """
+    if damage.end != file.size_bytes:
+        return False
+    for offset in range(damage.start.offset, damage.end, _SEARCH_BYTES):
+        length = min(_SEARCH_BYTES, damage.end - offset)
+        if _read(file, offset, length) != bytes(length):
+            return False
+    return True
+
+
+def missing_before(file: Readable, file_id: FileId, end: int) -> Iterator[Damage]:
+    """Yield what is missing if the file's commits stop in zeros before the offset `end`."""
+    if _read(file, end - 1, 1) != b"\0":
+        return
+    for found in scan_file(file, file_id, _last_commit_before(file, file_id, end)):
+        damage = found if isinstance(found, Damage) else found.damage
+        if damage is not None and damage.start.offset < end:
+            yield damage
+
+
+def _last_commit_before(file: Readable, file_id: FileId, end: int) -> int:
+    """Return the offset of the last valid commit header that starts before `end`, or 0."""
+    nonce = _nonce(file, file_id)
+    while end > 0:
+        offset = max(end - _SEARCH_BYTES, 0)
+        window = _read(file, offset, end - offset + len(COMMIT_MAGIC) - 1)
+        at = len(window)
+        while (at := window.rfind(COMMIT_MAGIC, 0, at)) >= 0:
+            if _commit_at(file, offset + at, nonce) is not None:
+                return offset + at
+        end = offset
+    return 0
 
 
 def _read(file: Readable, offset: int, length: int) -> bytes:

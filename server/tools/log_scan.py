@@ -9,7 +9,7 @@ from pathlib import Path
 from bookie.ledger_state import LedgerState
 from bookie.log_files import LogFiles, file_name, is_run
 from bookie.record import LOG_START, FileId, LogPosition, RecordKind, parse_files
-from bookie.scan import Damage, FoundCommit, FoundRecord, scan_file
+from bookie.scan import Damage, FoundCommit, FoundRecord, is_zeroed_end, scan_file
 from ledger.entry_group import table_bytes
 from magnetar.errors import InvalidArgument
 from magnetar.ids import LedgerId
@@ -75,6 +75,7 @@ class _Scan:
         self._files = files
         self._ledgers: dict[LedgerId, ScannedLedger] = {}
         self._problems: dict[LogPosition, str] = {}
+        self._zeroed_ends: set[LogPosition] = set()
         self._listed = files.ids()
         self._synced: dict[FileId, int] = {}
 
@@ -83,8 +84,7 @@ class _Scan:
         for file_id in files.ids():
             for found in scan_file(files[file_id], file_id):
                 if isinstance(found, Damage):
-                    size_bytes = found.end - found.start.offset
-                    self._problems[found.start] = f"{size_bytes} bytes cannot be identified"
+                    self._damage(found)
                 else:
                     self._commit(found)
         for file_id in self._listed:
@@ -97,16 +97,22 @@ class _Scan:
         mark = max(self._synced.items(), default=LOG_START)
         for place, problem in sorted(self._problems.items()):
             finished = place.file_id in self._listed if is_run(place.file_id) else place < mark
-            flaws = report.damaged if finished else report.torn
-            flaws.append(Flaw(file_name(place.file_id), place.offset, problem))
+            if finished or place not in self._zeroed_ends:
+                flaws = report.damaged if finished else report.torn
+                flaws.append(Flaw(file_name(place.file_id), place.offset, problem))
         return report
+
+    def _damage(self, damage: Damage) -> None:
+        start = damage.start
+        self._problems[start] = f"{damage.end - start.offset} bytes cannot be identified"
+        if is_zeroed_end(self._files[start.file_id], damage):
+            self._zeroed_ends.add(start)
 
     def _commit(self, commit: FoundCommit) -> None:
         if not is_run(commit.file_id):
             self._synced[commit.header.mark.file_id] = commit.header.mark.offset
-        if commit.damaged_at is not None:
-            place = LogPosition(commit.file_id, commit.damaged_at)
-            self._problems[place] = f"{commit.header.end - place.offset} bytes cannot be identified"
+        if commit.damage is not None:
+            self._damage(commit.damage)
         for record in commit.records:
             if record.body_is_intact:
                 self._record(record)

@@ -1,9 +1,9 @@
 """A `Disk` backed by a real folder.
 
-One thread runs the writes, and the syncs of files and folders. `file_reads` has the reads.
-These system calls release the GIL, so the event loop keeps running. Each result returns to the loop
-in one `call_soon_threadsafe`. A second thread deletes files, so that appends do not wait for
-deletions.
+One thread runs the writes (`direct_writes`), and the syncs of files and folders. `file_reads` has
+the reads. These system calls release the GIL, so the event loop keeps running. Each result returns
+to the loop in one `call_soon_threadsafe`. A second thread deletes files, so that appends do not
+wait for deletions.
 """
 
 from __future__ import annotations
@@ -24,11 +24,12 @@ from typing import Any, Final, TypeVar
 
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
-from magnetar.runtime.file_sync import sync_data, sync_file, sync_folder
+from magnetar.runtime.file_sync import complete_synced_write, sync_file, sync_folder
 from magnetar.runtime.network import Buffer
+from serverlib.runtime.append_layout import AppendLayout
+from serverlib.runtime.direct_writes import DirectWriter, aligned_buffer, sector_bytes_of
 from serverlib.runtime.file_reads import FileReads, read_fully
 
-_MAX_VECTOR: Final = 1024  # IOV_MAX of Linux and macOS
 _LOCK_NAME: Final = ".lock"
 _NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
@@ -138,7 +139,8 @@ class _Descriptors:
 class FileAppendFile(AppendFile):
     """An append-only file that the disk's thread writes at explicit offsets.
 
-    Its descriptor may be closed while the file is idle, and is reopened on demand.
+    It has one descriptor for reads, and another from an append until it is truncated. Both may be
+    closed while the file is idle, and are reopened on demand.
     """
 
     def __init__(
@@ -149,6 +151,7 @@ class FileAppendFile(AppendFile):
         thread: _DiskThread,
         descriptors: _Descriptors,
         reads: FileReads,
+        buffer: memoryview,
     ) -> None:
         self._name = name
         self._path = path
@@ -156,6 +159,8 @@ class FileAppendFile(AppendFile):
         self._thread = thread
         self._descriptors = descriptors
         self._reads = reads
+        self._buffer = buffer
+        self._appending: tuple[DirectWriter, AppendLayout] | None = None
         self._writes = 0
         self._size_bytes = os.fstat(descriptor).st_size
         self._failed = False
@@ -168,11 +173,11 @@ class FileAppendFile(AppendFile):
 
     @property
     def size_bytes(self) -> int:
-        """The file's length after the last completed append."""
+        """The file's length after the last completed append, without the zeros behind it."""
         return self._size_bytes
 
     def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
-        """Hand the write and its sync to the disk's thread."""
+        """Hand the write to the disk's thread."""
         self._begin_write()
         self._thread.submit(partial(self._append, parts), partial(self._appended, on_done))
 
@@ -188,7 +193,7 @@ class FileAppendFile(AppendFile):
         Raises CorruptRecord and OutOfResources.
         """
         try:
-            return read_fully(self._opened(), offset, length)
+            return read_fully(self._opened(), *self._within(offset, length))
         except OSError as error:
             raise self._unreadable(offset, error) from error
 
@@ -196,12 +201,19 @@ class FileAppendFile(AppendFile):
         self, ranges: Sequence[ByteRange], *, urgent: bool = False
     ) -> list[bytes]:
         """Read from the page cache or on a thread. Raises CorruptRecord and OutOfResources."""
+        if any(offset + length > self._size_bytes for offset, length in ranges):
+            ranges = [self._within(offset, length) for offset, length in ranges]
         try:
-            return await self._reads.read(self._path, self._opened(), ranges, urgent=urgent)
+            return await self._reads.read(
+                self._path, self._opened(), self._size_bytes, ranges, urgent=urgent
+            )
         except OSError as error:
             raise self._unreadable(ranges[0][0], error) from error
         except RuntimeError as error:  # no thread can be started
             raise OutOfResources(f"cannot read {self._name}: {error}") from error
+
+    def _within(self, offset: int, length: int) -> ByteRange:
+        return offset, max(min(length, self._size_bytes - offset), 0)
 
     def _unreadable(self, offset: int, error: OSError) -> OutOfResources | CorruptRecord:
         kind = OutOfResources if error.errno in _EXHAUSTED else CorruptRecord
@@ -211,8 +223,8 @@ class FileAppendFile(AppendFile):
         """Truncate the file to `length` bytes, durably. Raises DiskFailure."""
 
         def cut() -> None:
-            os.ftruncate(self._descriptor, length)
-            sync_file(self._descriptor)
+            self._end_appending()
+            self._cut(length)
 
         self._begin_write()
         try:
@@ -229,9 +241,15 @@ class FileAppendFile(AppendFile):
     def release_descriptor(self) -> None:
         """Close the descriptor until it is needed again, unless a write is in progress."""
         if self._descriptor >= 0 and not self._writes:
+            self._end_appending()
             os.close(self._descriptor)
             self._descriptor = -1
             self._descriptors.closed(self)
+
+    def _end_appending(self) -> None:
+        appending, self._appending = self._appending, None
+        if appending is not None:
+            appending[0].close()
 
     def _opened(self) -> int:
         if self._descriptor < 0:
@@ -257,36 +275,42 @@ class FileAppendFile(AppendFile):
     def _append(self, parts: Sequence[Buffer]) -> int:
         if self._failed:
             raise DiskFailure(f"cannot write {self._name}: an earlier operation on it failed")
-        start = self._size_bytes
+        writer, layout = self._appending or self._begin_appending()
+        write = layout.arrange(parts)
+        # Only a full disk is retried: after another error the kernel may have dropped dirty pages.
         try:
-            end = self._write(parts, start)
+            writer.write(write)
         except OSError as error:
             if error.errno not in _NO_SPACE:
                 raise self._failure("write", error) from error
             # Truncate and sync, so that a partial write cannot reappear after a crash.
-            self._fatally("truncate", lambda: os.ftruncate(self._descriptor, start))
-            self._fatally("sync", lambda: sync_data(self._descriptor))
+            self._fatally("truncate", partial(self._cut, layout.size_bytes))
+            layout.rolled_back()
+            if write.stop - write.end >= layout.sector_bytes:  # it may fit without those zeros
+                return self._append(parts)
             raise DiskFull(f"cannot write {self._name}: the disk is full") from error
-        # A failed sync is never retried: the kernel may have dropped the dirty pages.
         try:
-            sync_data(self._descriptor)
+            complete_synced_write(writer.descriptor)
         except OSError as error:
             raise self._failure("sync", error) from error
-        return end
+        layout.written(write)
+        return write.end
 
-    def _write(self, parts: Sequence[Buffer], offset: int) -> int:
-        for first in range(0, len(parts), _MAX_VECTOR):
-            vector = parts[first : first + _MAX_VECTOR]
-            wanted = sum(map(len, vector))
-            written = os.pwritev(self._descriptor, vector, offset)
-            offset += written
-            if written < wanted:
-                rest = memoryview(b"".join(vector))[written:]
-                while rest:
-                    count = os.pwrite(self._descriptor, rest, offset)
-                    offset += count
-                    rest = rest[count:]
-        return offset
+    def _begin_appending(self) -> tuple[DirectWriter, AppendLayout]:
+        size_bytes = self._size_bytes
+        try:
+            sector_bytes = sector_bytes_of(os.fstat(self._descriptor).st_dev)
+            tail_bytes = size_bytes % sector_bytes
+            tail = read_fully(self._descriptor, size_bytes - tail_bytes, tail_bytes)
+            layout = AppendLayout(sector_bytes, size_bytes, tail)
+            self._appending = DirectWriter(self._path, self._buffer), layout
+        except OSError as error:
+            raise self._failure("open", error) from error
+        return self._appending
+
+    def _cut(self, length: int) -> None:
+        os.ftruncate(self._descriptor, length)
+        sync_file(self._descriptor)
 
     def _fatally(self, what: str, call: Callable[[], None]) -> None:
         try:
@@ -315,6 +339,7 @@ class FileDisk:
         self._thread = _DiskThread(f"disk-{root.name}")
         self._remover = _DiskThread(f"unlink-{root.name}")
         self._reads = FileReads(root.name, self._thread.is_slow)
+        self._buffer = aligned_buffer()
 
     @property
     def root(self) -> Path:
@@ -350,13 +375,12 @@ class FileDisk:
             return descriptor
 
         descriptor = await self._thread.run(lambda: _translated(f"create {name}", make))
-        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors, self._reads)
+        return self._file(name, path, descriptor)
 
     async def open(self, name: str) -> FileAppendFile:
         """Open a file for reading and appending. Raises FileNotFoundError."""
         path = self._path(name)
-        descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
-        return FileAppendFile(name, path, descriptor, self._thread, self._descriptors, self._reads)
+        return self._file(name, path, os.open(path, os.O_RDWR | os.O_CLOEXEC))
 
     async def unlink(self, name: str) -> None:
         """Delete a file durably, and free its space."""
@@ -393,6 +417,11 @@ class FileDisk:
         if self._lock >= 0:
             os.close(self._lock)
             self._lock = -1
+
+    def _file(self, name: str, path: Path, descriptor: int) -> FileAppendFile:
+        return FileAppendFile(
+            name, path, descriptor, self._thread, self._descriptors, self._reads, self._buffer
+        )
 
     def _path(self, name: str) -> Path:
         path = self._root / name

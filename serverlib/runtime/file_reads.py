@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.runtime.disk import ByteRange
+from serverlib.runtime.page_loader import PageLoader
 
 READ_THREADS: Final = 4
 MAX_GAP_BYTES: Final = 16 << 10
@@ -49,15 +50,24 @@ class FileReads:
         self._writes_are_slow = writes_are_slow
         self._threads = ThreadPoolExecutor(READ_THREADS, f"read-{name}")
         self._urgent_threads = ThreadPoolExecutor(READ_THREADS, f"urgent-read-{name}")
+        self._loader = PageLoader(name, writes_are_slow)
         self._one_at_a_time = threading.Lock()
         self._buffer = memoryview(bytearray(MAX_BYTES_ON_LOOP))
 
     async def read(
-        self, path: Path, descriptor: int, ranges: Sequence[ByteRange], *, urgent: bool
+        self,
+        path: Path,
+        descriptor: int,
+        file_bytes: int,
+        ranges: Sequence[ByteRange],
+        *,
+        urgent: bool,
     ) -> list[bytes]:
         """Return the content of each range. Raises OSError."""
         found: list[bytes] = []
         spans = _merged(ranges)
+        for span in spans:
+            self._loader.note_read(path, span.offset, span.length, file_bytes)
         cached = self._read_cached(descriptor, spans, found) if _NO_WAIT else 0
         threads = self._urgent_threads if urgent else self._threads
         for start in range(cached, len(spans), _SPANS_PER_JOB):
@@ -70,6 +80,7 @@ class FileReads:
         """Wait for the reads in progress, and stop the threads."""
         self._threads.shutdown()
         self._urgent_threads.shutdown()
+        self._loader.close()
 
     def _read_cached(self, descriptor: int, spans: list[_Span], found: list[bytes]) -> int:
         """Read the first spans as far as the page cache has them, and return their number."""

@@ -11,6 +11,7 @@ from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, O
 from magnetar.runtime.network import Buffer
 
 SECTOR_BYTES = 512
+ZEROED_BYTES = 4 * SECTOR_BYTES
 
 
 class MemoryFile(AppendFile):
@@ -21,6 +22,8 @@ class MemoryFile(AppendFile):
         self._name = name
         self.content = bytearray()
         self.under_way = b""
+        self.zeroed_until = 0
+        """The end of the zeros behind the content, which only a crash makes visible."""
         self._syncing: asyncio.Task[None] | None = None
 
     @property
@@ -39,6 +42,8 @@ class MemoryFile(AppendFile):
             asyncio.get_running_loop().call_soon(on_done, full)
             return
         self.under_way = data
+        end = len(self.content) + len(data)
+        self.zeroed_until = end + -end % ZEROED_BYTES
         self._syncing = asyncio.create_task(self._sync(on_done))
 
     async def _sync(self, on_done: OnAppended) -> None:
@@ -73,6 +78,7 @@ class MemoryFile(AppendFile):
     async def truncate_and_sync(self, length: int) -> None:
         await asyncio.sleep(0)
         del self.content[length:]
+        self.zeroed_until = 0
         self._disk.journal.append(f"truncate {self._name} {length}")
 
     def close(self) -> None:
@@ -101,11 +107,12 @@ class MemoryDisk:
         survivor = MemoryDisk(self.capacity_bytes)
         for name, file in self.files.items():
             copy = survivor.files[name] = MemoryFile(survivor, name)
-            copy.content = bytearray(file.content) + self._torn(file.under_way, chance)
+            torn = self._torn(len(file.content), file.under_way, chance)
+            copy.content = (file.content + torn).ljust(file.zeroed_until, b"\0")
         return survivor
 
     @staticmethod
-    def _torn(data: bytes, chance: random.Random | None) -> bytes:
+    def _torn(offset: int, data: bytes, chance: random.Random | None) -> bytes:
         if chance is None or not data:
             return b""
         fate = chance.randrange(4)
@@ -113,12 +120,13 @@ class MemoryDisk:
             return b""
         if fate == 1:
             return data
-        kept = bytearray(data[: chance.randrange(len(data) + 1)])
-        if fate == 3:
-            for start in range(0, len(kept), SECTOR_BYTES):
-                if chance.random() < 0.3:
-                    end = min(start + SECTOR_BYTES, len(kept))
-                    kept[start:end] = bytes(end - start)
+        if fate == 2:
+            return data[: chance.randrange(len(data) + 1)]
+        kept = bytearray(data)
+        for sector in range(-(offset % SECTOR_BYTES), len(kept), SECTOR_BYTES):
+            if chance.random() < 0.4:
+                start, end = max(sector, 0), min(sector + SECTOR_BYTES, len(kept))
+                kept[start:end] = bytes(end - start)
         return bytes(kept)
 
     def rot(self, name: str, offset: int) -> None:

@@ -67,20 +67,20 @@ async def bookie(tmp_path: Path) -> AsyncIterator[Bookie]:
 async def test_a_sync_that_stalls_without_warning_delays_only_the_adds(
     bookie: Bookie, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    loop, real_sync = asyncio.get_running_loop(), os.fdatasync
+    loop, real_write = asyncio.get_running_loop(), os.pwrite
     stalled, released, gave_up = asyncio.Event(), threading.Event(), threading.Event()
 
-    def held_sync(descriptor: int) -> None:
+    def held_write(*arguments: Any) -> int:
         loop.call_soon_threadsafe(stalled.set)
         if not released.wait(20):
             gave_up.set()
-        real_sync(descriptor)
+        return real_write(*arguments)
 
     async with asyncio.timeout(60), aiohttp.ClientSession() as http:
         for entry in range(20):
             bookie.send_add(entry)
             await bookie.reply(entry)
-        monkeypatch.setattr(os, "fdatasync", held_sync)
+        monkeypatch.setattr(os, "pwrite", held_write)
         try:
             bookie.send_add(20)
             await stalled.wait()

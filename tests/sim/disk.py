@@ -4,6 +4,9 @@ A file consists of its visible content and its durable length. A killed process 
 bytes in the page cache, where they are visible after a restart but not durable. A power cut drops
 or tears them. After a failed fsync the bytes stay visible, but the kernel considers them clean, so
 they become durable only if they are written again.
+
+Appends are arranged by the real `AppendLayout`: they write their first sector again, and end in
+zeros. The sectors of one write reach the disk in any order, each either whole or not at all (R25).
 """
 
 from __future__ import annotations
@@ -11,13 +14,17 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from magnetar.errors import DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended
 from magnetar.runtime.network import Buffer
+from serverlib.runtime.append_layout import AppendLayout, SectorWrite
 from tests.sim.loop import SimLoop
 from tests.sim.trace import Trace
+
+SECTOR_BYTES = 128
+"""Smaller than any real sector, so that most commits span several."""
 
 
 @dataclass(slots=True)
@@ -34,23 +41,31 @@ class DiskTimes:
 class FileState:
     """A file, shared by all its handles and kept across restarts."""
 
-    __slots__ = ("append_starts", "content", "durable_bytes", "name", "unwritten")
+    __slots__ = ("append_starts", "content", "durable_bytes", "length", "name", "unwritten")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.content = bytearray()
         self.durable_bytes = 0
+        self.length = 0
+        """The durable length of the file, which includes the zeros after `durable_bytes`."""
         self.append_starts: list[int] = []
         self.unwritten: list[tuple[int, int]] = []
 
     def cut_to(self, length: int) -> None:
         """Truncate the file durably."""
         del self.content[length:]
-        self.durable_bytes = min(self.durable_bytes, length)
+        self.durable_bytes = self.length = len(self.content)
         self.append_starts = [start for start in self.append_starts if start < length]
         self.unwritten = [
             (start, min(stop, length)) for start, stop in self.unwritten if start < length
         ]
+
+    def write(self, offset: int, data: bytes) -> None:
+        self.content[offset : offset + len(data)] = data
+
+    def zero(self, start: int, stop: int) -> None:
+        self.content[start:stop] = bytes(len(self.content[start:stop]))
 
     def rot_limit(self) -> int:
         """Return the offset at which the newest durable append starts."""
@@ -63,6 +78,8 @@ class Snapshot:
     """A copy of a disk's files, taken while the process runs or is stopped."""
 
     files: dict[str, bytes]
+    zeros: dict[str, int] = field(default_factory=dict)
+    """The number of zeros behind the content of each file."""
 
     @property
     def log_end(self) -> tuple[int, int]:
@@ -136,23 +153,24 @@ class Machine:
     def _cut(self, file: FileState) -> None:
         for start, stop in file.unwritten:
             if start < file.durable_bytes:
-                file.content[start:stop] = bytes(stop - start)
+                file.zero(start, stop)
                 self.trace.note(f"power cut {self.name}/{file.name}", f"lost {start}-{stop}")
         file.unwritten = []
-        loose = len(file.content) - file.durable_bytes
-        if loose <= 0:
+        durable = file.durable_bytes
+        loose = len(file.content[durable:].rstrip(b"\0"))
+        if not loose:
             return
         fate = self.chance.random()
-        if fate < 0.35:
-            del file.content[file.durable_bytes :]
-        elif fate < 0.7:
-            self.torn_tails += 1
-            del file.content[file.durable_bytes + self.chance.randrange(loose) :]
+        if fate < 0.6:
+            self.torn_tails += fate >= 0.3
+            kept = durable if fate < 0.3 else durable + self.chance.randrange(loose)
+            file.zero(kept, len(file.content))
+            del file.content[max(kept, file.length) :]
         elif fate < 0.9:
             self.torn_tails += 1
-            start = file.durable_bytes + self.chance.randrange(loose)
-            stop = min(len(file.content), start + 1 + self.chance.randrange(loose))
-            file.content[start:stop] = bytes(stop - start)
+            for start in range(durable - durable % SECTOR_BYTES, durable + loose, SECTOR_BYTES):
+                if self.chance.random() < 0.5:
+                    file.zero(max(start, durable), start + SECTOR_BYTES)
         self.trace.note(
             f"power cut {self.name}/{file.name}",
             f"{file.durable_bytes}+{loose}->{len(file.content)}",
@@ -162,7 +180,8 @@ class Machine:
     def snapshot(self) -> Snapshot:
         """Return a copy of the durable data."""
         return Snapshot(
-            {name: bytes(file.content[: file.durable_bytes]) for name, file in self.files.items()}
+            {name: bytes(file.content[: file.durable_bytes]) for name, file in self.files.items()},
+            {name: file.length - file.durable_bytes for name, file in self.files.items()},
         )
 
     def set_back(self, snapshot: Snapshot) -> None:
@@ -170,8 +189,8 @@ class Machine:
         self.files = {}
         for name, content in snapshot.files.items():
             file = self.files[name] = FileState(name)
-            file.content += content
-            file.durable_bytes = len(content)
+            file.content += content + bytes(snapshot.zeros.get(name, 0))
+            file.durable_bytes, file.length = len(content), len(file.content)
         self.rotten.append(("set back", 0))
         self.trace.note(f"set back {self.name}", snapshot.log_end)
 
@@ -195,15 +214,16 @@ class Machine:
 
 
 class Append:
-    """A write and its fsync in flight."""
+    """A synchronous write in flight."""
 
-    __slots__ = ("data", "done", "fails", "file")
+    __slots__ = ("data", "done", "fails", "file", "write")
 
     def __init__(
-        self, file: FileState, data: bytes, done: asyncio.Future[None], fails: bool
+        self, file: FileState, write: SectorWrite, done: asyncio.Future[None], fails: bool
     ) -> None:
         self.file = file
-        self.data = data
+        self.write = write
+        self.data = b"".join(write.parts)
         self.done = done
         self.fails = fails
 
@@ -211,8 +231,8 @@ class Append:
         """Leave a random prefix in the page cache, because the process died during the write."""
         reached = len(self.data)
         if chance.random() < 0.5:
-            reached = chance.randrange(reached + 1)
-        self.file.content += self.data[:reached]
+            reached = chance.randrange(self.write.end - self.write.offset + 1)
+        self.file.write(self.write.offset, self.data[:reached])
 
 
 class SimFile(AppendFile):
@@ -221,6 +241,12 @@ class SimFile(AppendFile):
     def __init__(self, disk: SimDisk, state: FileState) -> None:
         self._disk = disk
         self._state = state
+        self._layout = self._layout_at_end()
+
+    def _layout_at_end(self) -> AppendLayout:
+        content = self._state.content
+        tail = content[len(content) - len(content) % SECTOR_BYTES :]
+        return AppendLayout(SECTOR_BYTES, len(content), bytes(tail))
 
     @property
     def name(self) -> str:
@@ -228,20 +254,22 @@ class SimFile(AppendFile):
 
     @property
     def size_bytes(self) -> int:
-        return len(self._state.content)
+        return self._layout.size_bytes
 
     def start_append(self, parts: Sequence[Buffer], on_done: OnAppended) -> None:
         machine, state = self._disk.machine, self._state
-        data = b"".join(parts)
+        write = self._layout.arrange(parts)
         # Through a future, the callback runs in the context of the caller's process.
         done: asyncio.Future[None] = machine.loop.create_future()
         done.add_done_callback(lambda _: on_done(done.exception()))
-        if machine.full or machine.used_bytes() + len(data) > machine.capacity_bytes:
-            full = DiskFull(f"{machine.name}: no space for {len(data)} bytes")
+        if machine.full or write.stop - len(state.content) > self._disk.free_bytes():
+            state.cut_to(self.size_bytes)
+            self._layout.rolled_back()
+            full = DiskFull(f"{machine.name}: no space for {write.end - self.size_bytes} bytes")
             self._disk.later(machine.times.sync_min_s, done.set_exception, full)
             return
         fails, machine.fail_next_sync = machine.fail_next_sync, False
-        append = Append(state, data, done, fails)
+        append = Append(state, write, done, fails)
         machine._flying.append(append)
         delay_s = machine.sync_delay_s()
         self._disk.later(delay_s, self._complete, append)
@@ -254,18 +282,20 @@ class SimFile(AppendFile):
         machine, state = self._disk.machine, self._state
         machine._flying.remove(append)
         machine._newest = state.name
-        state.append_starts.append(len(state.content))
-        state.content += append.data
-        machine.trace.note(f"sync {machine.name}/{state.name}", len(state.content))
+        write = append.write
+        state.append_starts.append(self.size_bytes)
+        state.write(write.offset, append.data)
+        machine.trace.note(f"sync {machine.name}/{state.name}", write.end)
         if append.fails:
-            state.unwritten.append((len(state.content) - len(append.data), len(state.content)))
+            state.unwritten.append((self.size_bytes, write.end))
             append.done.set_exception(DiskFailure(f"{machine.name}: fsync failed"))
             return
-        state.durable_bytes = len(state.content)
+        self._layout.written(write)
+        state.durable_bytes, state.length = write.end, len(state.content)
         append.done.set_result(None)
 
     def read_at(self, offset: int, length: int) -> bytes:
-        return bytes(self._state.content[offset : offset + length])
+        return bytes(self._state.content[offset : min(offset + length, self.size_bytes)])
 
     async def read_ranges(
         self, ranges: Sequence[ByteRange], *, urgent: bool = False
@@ -280,7 +310,7 @@ class SimFile(AppendFile):
     async def truncate_and_sync(self, length: int) -> None:
         await self._disk.pass_time(self._disk.machine.sync_delay_s())
         self._state.cut_to(length)
-        self._state.durable_bytes = len(self._state.content)
+        self._layout = self._layout_at_end()
 
     def close(self) -> None:
         return None
@@ -333,7 +363,7 @@ class SimDisk:
         await self.pass_time(self.machine.sync_delay_s())
         state = FileState(name)
         state.content += content
-        state.durable_bytes = len(content)
+        state.durable_bytes = state.length = len(content)
         self.machine.files[name] = state
 
     def read(self, name: str) -> bytes:

@@ -40,6 +40,11 @@ async def check_all_copies(world: World) -> list[str]:
         rotten = bookie.machine.rotten
         if storage is not None and not rotten and storage.states.node_state.limbo_epoch:
             violations.append(f"R17 {bookie.name} is in limbo though its disk lost nothing")
+        if storage is not None and storage.serving:
+            for file_id in sorted(storage.files.listed - {storage.log.active_file_id}):
+                file = storage.files[file_id]
+                if len(bookie.machine.files[file.name].content) > file.size_bytes:
+                    violations.append(f"R25 {bookie.name} has finished {file.name} with zeros")
     return violations
 
 

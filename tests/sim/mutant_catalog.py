@@ -280,6 +280,36 @@ CATALOG: tuple[Mutant, ...] = (
         workload="log",
     ),
     _mutant(
+        "last_sector_not_written_again",
+        "R25: a commit destroys the acknowledged records in the sector where it starts",
+        ("serverlib/runtime/append_layout.py", "[self._tail, *", "[bytes(len(self._tail)), *"),
+        workload="log",
+    ),
+    _mutant(
+        "finished_log_keeps_its_zeros",
+        "R25: zeros get before the durable mark, so an ordinary crash ends in limbo",
+        ("bookie/log.py", "            await self._file.trim()\n", "            pass\n"),
+        workload="log",
+    ),
+    _mutant(
+        "run_keeps_its_zeros",
+        "R25: a listed run ends in zeros, which the next start takes for damage",
+        ("bookie/compaction.py", "await run.trim()", "pass"),
+        workload="log",
+    ),
+    _mutant(
+        "zeroed_records_taken_for_space",
+        "R25: acknowledged records that a fault has zeroed are denied",
+        ("bookie/replay.py", "damage.start >= outcome.mark and is_zeroed_end", "is_zeroed_end"),
+        workload="log",
+    ),
+    _mutant(
+        "zeros_before_the_index_not_seen",
+        "R25: a log that has lost its indexed end to zeros counts as complete",
+        ("bookie/replay.py", "any(damage.start == start for damage in self._damages)", "False"),
+        workload="log",
+    ),
+    _mutant(
         "mark_not_compared",
         "R17: a disk that was set back to an earlier moment denies what it acknowledged since",
         (

@@ -35,4 +35,8 @@ TESTS = {
     "::test_R24_reads_fences_and_conflict_checks_see_unindexed_entries",
     "what_goes_to_a_run_is_unknown": "tests/broker/topic/schedule/test_runs.py"
     "::test_what_a_run_takes_over_while_another_is_searched_is_still_found",
+    "zeroed_records_taken_for_space": "tests/bookie/test_zeros.py"
+    "::test_R25_the_zeroed_end_of_a_finished_file_is_a_loss",
+    "zeros_before_the_index_not_seen": "tests/bookie/test_zeros.py"
+    "::test_R25_zeros_where_the_index_has_commits_are_a_loss",
 }

@@ -203,7 +203,7 @@ def test_a_power_cut_keeps_what_was_synced_and_mangles_the_rest() -> None:
         loop.run_until_complete(scenario())
         content = machine.boot().read("log")
         assert content[:100] == b"a" * 100
-        torn += 100 < len(content) < 200
+        torn += 0 < content.count(b"b") < 100
     assert torn > 3
 
 
@@ -246,7 +246,8 @@ def test_a_failed_sync_is_fatal_and_its_bytes_are_not_durable() -> None:
         machine.fail_next_sync = True
         with pytest.raises(DiskFailure):
             await file.append_and_sync([b"x" * 10])
-        assert (file.size_bytes, machine.files["log"].durable_bytes) == (10, 0)
+        assert (file.size_bytes, machine.files["log"].durable_bytes) == (0, 0)
+        assert machine.boot().read("log").startswith(b"x" * 10)
 
     loop.run_until_complete(scenario())
 

@@ -3,6 +3,7 @@
 Each read takes the seconds in the file `FOLDER.read-delay` longer, while that exists.
 """
 
+import fcntl
 import os
 import sys
 import time
@@ -19,14 +20,19 @@ def install(rate_file):
         def write(descriptor, *arguments):
             written_bytes = real_write(descriptor, *arguments)
             unsynced_bytes[descriptor] += written_bytes
+            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_DSYNC:
+                wait_for_disk(descriptor)
             return written_bytes
 
         return write
 
-    def sync(descriptor):
+    def wait_for_disk(descriptor):
         size_bytes = unsynced_bytes.pop(descriptor, 0)
         with suppress(FileNotFoundError, ValueError):
             time.sleep(size_bytes / float(rate_file.read_text()))
+
+    def sync(descriptor):
+        wait_for_disk(descriptor)
         real_sync(descriptor)
 
     os.pwrite = counted(os.pwrite)

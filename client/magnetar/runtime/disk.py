@@ -30,7 +30,11 @@ OnAppended = Callable[[BaseException | None], None]
 
 
 class AppendFile(Protocol):
-    """An append-only file. The caller must not run two appends concurrently."""
+    """An append-only file. The caller must not run two appends concurrently.
+
+    An append may leave zeros behind its bytes, until `trim` removes them. Whoever opens the file
+    before that, as after a crash, finds them as a part of its content.
+    """
 
     @property
     def name(self) -> str: ...
@@ -65,6 +69,10 @@ class AppendFile(Protocol):
         """
 
     async def truncate_and_sync(self, length: int) -> None: ...
+
+    async def trim(self) -> None:
+        """Remove the zeros behind the last append, durably. Raises DiskFailure."""
+        await self.truncate_and_sync(self.size_bytes)
 
     def close(self) -> None: ...
 

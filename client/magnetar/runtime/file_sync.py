@@ -30,6 +30,12 @@ def sync_data(descriptor: int) -> None:
         sync_file(descriptor)
 
 
+def complete_synced_write(descriptor: int) -> None:
+    """Make a write durable that was made with `O_DSYNC`. Only macOS has anything left to do."""
+    if _full_sync_command() is not None:
+        sync_file(descriptor)
+
+
 def sync_folder(path: Path) -> None:
     """Sync a folder's entries."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

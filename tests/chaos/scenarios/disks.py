@@ -58,13 +58,17 @@ async def slow_sync(site: Site) -> None:
 
 
 def _drop_unsynced(site: Site, bookie: Node) -> int:
-    """Truncate each file within its unsynced tail, and return the number of bytes lost."""
+    """Zero the end of each file's unsynced tail, and return the number of bytes lost."""
     lost_bytes = 0
     for file, synced in bookie.syncs.synced_sizes().items():
-        if file.exists() and (size := file.stat().st_size) > synced:
-            kept = site.random.choice([synced, site.random.randrange(synced, size)])
-            os.truncate(file, kept)
-            lost_bytes += size - kept
+        if not file.exists():
+            continue
+        with file.open("r+b") as opened:
+            opened.seek(synced)
+            if unsynced := len(opened.read().rstrip(b"\0")):
+                kept = site.random.choice([0, site.random.randrange(unsynced)])
+                opened.seek(synced + kept)
+                lost_bytes += opened.write(bytes(unsynced - kept))
     return lost_bytes
 
 

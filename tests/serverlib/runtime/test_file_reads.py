@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from serverlib.runtime import file_reads
+from serverlib.runtime import file_reads, page_loader
 from serverlib.runtime.file_disk import FileDisk
 
 CONTENT = random.Random(1).randbytes(1 << 20)
@@ -62,3 +62,26 @@ async def test_writes_and_urgent_reads_pass_reads_that_give_way(file, monkeypatc
         file.release_descriptor()
 
     assert await asyncio.gather(*reads) == [EXPECTED] * 8
+
+
+@pytest.mark.parametrize(
+    ("step_bytes", "writes_are_slow", "expected"),
+    [(20_000, False, [1, 2, 3, 4]), (100_000, False, []), (20_000, True, [])],
+)
+async def test_dense_reads_load_each_following_window_once_but_not_the_end(
+    file, monkeypatch, step_bytes, writes_are_slow, expected
+):
+    loader, window_bytes, loaded = file._reads._loader, 200_000, []
+    monkeypatch.setattr(page_loader, "WINDOW_BYTES", window_bytes)
+    monkeypatch.setattr(page_loader, "DENSE_BYTES", window_bytes // 4)
+    monkeypatch.setattr(loader, "_writes_are_slow", lambda: writes_are_slow)
+
+    def load(target, source, offset, length, real=os.sendfile):
+        loaded.append((offset, real(target, source, offset, length)))
+
+    monkeypatch.setattr(os, "sendfile", load)
+    for offset in range(0, len(CONTENT), step_bytes):
+        await file.read_ranges([(offset, 20_000)])
+    loader.close()
+
+    assert loaded == [(number * window_bytes, window_bytes) for number in expected]

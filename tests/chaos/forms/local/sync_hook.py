@@ -1,4 +1,4 @@
-"""Runs `magnetar` with an `os.fdatasync` that the runner can slow down, fail and observe.
+"""Runs `magnetar` with syncs of the log that the runner can slow down, fail and observe.
 
 python sync_hook.py FOLDER ARGUMENTS
 """
@@ -6,11 +6,14 @@ python sync_hook.py FOLDER ARGUMENTS
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import runpy
 import sys
 import time
 from pathlib import Path
+
+from serverlib.runtime.file_disk import FileAppendFile
 
 _FAIL = "fail"
 
@@ -47,21 +50,34 @@ class SyncHook:
 
     def install(self) -> None:
         self.heal()
-        real_sync, sizes = os.fdatasync, self._sizes.open("w", buffering=1)
+        real_sync, real_write, real_append = os.fdatasync, os.pwrite, FileAppendFile._append
+        sizes = self._sizes.open("w", buffering=1)
 
-        def sync(descriptor: int) -> None:
-            size = os.fstat(descriptor).st_size
-            if fault := self._fault.read_text():
-                self._hit.touch()
-                if fault == _FAIL:
-                    raise OSError(errno.EIO, os.strerror(errno.EIO))
-                end_s = time.monotonic() + float(fault)
-                while time.monotonic() < end_s and self._fault.read_text() == fault:
-                    time.sleep(0.05)
+        def sync(descriptor: int) -> None:  # bookies up to 0.6.0 sync after they write
+            self._suffer_fault()
             real_sync(descriptor)
-            sizes.write(f"{size} {os.readlink(f'/proc/self/fd/{descriptor}')}\n")
 
-        os.fdatasync = sync
+        def write(descriptor: int, data: bytes, offset: int) -> int:
+            count = real_write(descriptor, data, offset)
+            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_DSYNC:
+                self._suffer_fault()
+            return count
+
+        def append(file: FileAppendFile, parts: list[bytes]) -> int:
+            end = real_append(file, parts)
+            sizes.write(f"{end} {file._path.resolve()}\n")
+            return end
+
+        os.fdatasync, os.pwrite, FileAppendFile._append = sync, write, append
+
+    def _suffer_fault(self) -> None:
+        if fault := self._fault.read_text():
+            self._hit.touch()
+            if fault == _FAIL:
+                raise OSError(errno.EIO, os.strerror(errno.EIO))
+            end_s = time.monotonic() + float(fault)
+            while time.monotonic() < end_s and self._fault.read_text() == fault:
+                time.sleep(0.05)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,89 @@
+"""Writes whole sectors to a file, synchronously and past the page cache.
+
+All calls block, and raise OSError. Where the file system or the operating system has no direct
+writes, the same writes go through the page cache.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import mmap
+import os
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from serverlib.runtime.append_layout import MAX_SECTOR_BYTES, SectorWrite
+
+BUFFER_BYTES: Final = 9 << 20
+"""Room for a bookie's largest ordinary commit. Anything larger takes several system calls."""
+_USUAL_SECTOR_BYTES: Final = 4096
+_BLOCK_DEVICES: Final = Path("/sys/dev/block")
+_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
+
+
+def aligned_buffer() -> memoryview:
+    """Return memory that starts at a page. Only the pages that get used are allocated."""
+    return memoryview(mmap.mmap(-1, BUFFER_BYTES, flags=mmap.MAP_PRIVATE))
+
+
+def sector_bytes_of(device: int) -> int:
+    """Return the size to which writes to this device are aligned.
+
+    A device accepts its logical sectors, but must read a physical sector to change a part of it.
+    Overlays, network file systems and macOS name no device, and get a size that suits nearly all.
+    """
+    folder = _BLOCK_DEVICES / f"{os.major(device)}:{os.minor(device)}"
+    for queue in (folder / "queue", folder / "../queue"):  # a partition has that of its disk
+        with suppress(OSError, ValueError):
+            logical = int((queue / "logical_block_size").read_text())
+            physical = int((queue / "physical_block_size").read_text())
+            if 0 < logical <= MAX_SECTOR_BYTES:
+                return max(logical, min(physical, _USUAL_SECTOR_BYTES))
+    return _USUAL_SECTOR_BYTES
+
+
+class DirectWriter:
+    """A descriptor whose writes are synced when they return. Writers may share one buffer."""
+
+    def __init__(self, path: Path, buffer: memoryview) -> None:
+        self.descriptor = os.open(path, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC)
+        self._buffer = buffer
+        self._is_direct = False
+        with suppress(OSError):  # the file system has no direct writes
+            self._set_direct(bool(_DIRECT))
+
+    def write(self, write: SectorWrite) -> None:
+        """Copy the parts to aligned memory, and write them."""
+        buffer, offset, used = self._buffer, write.offset, 0
+        for part in write.parts:
+            while (end := used + len(part)) > BUFFER_BYTES:
+                whole, room = memoryview(part), BUFFER_BYTES - used
+                buffer[used:], part = whole[:room], whole[room:]
+                self._write_fully(buffer, offset)
+                offset, used = offset + BUFFER_BYTES, 0
+            buffer[used:end] = part
+            used = end
+        self._write_fully(buffer[:used], offset)
+
+    def close(self) -> None:
+        descriptor, self.descriptor = self.descriptor, -1
+        os.close(descriptor)
+
+    def _write_fully(self, data: memoryview, offset: int) -> None:
+        while data:
+            try:
+                count = os.pwrite(self.descriptor, data, offset)
+            except OSError as error:
+                if error.errno != errno.EINVAL or not self._is_direct:
+                    raise
+                # The file system wants another alignment, or a short write has ended in a sector.
+                self._set_direct(False)
+            else:
+                data, offset = data[count:], offset + count
+
+    def _set_direct(self, is_direct: bool) -> None:
+        flags = fcntl.fcntl(self.descriptor, fcntl.F_GETFL) & ~_DIRECT
+        fcntl.fcntl(self.descriptor, fcntl.F_SETFL, flags | _DIRECT if is_direct else flags)
+        self._is_direct = is_direct
