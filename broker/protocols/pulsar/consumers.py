@@ -7,6 +7,7 @@ import logging
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, cast
 
 from cachetools import FIFOCache
@@ -151,16 +152,8 @@ class Consumers:
 
     def acknowledge(self, request: pb.Ack) -> None:
         """Acknowledge messages, and respond only if the command has a request id."""
-
-        def respond(error: Exception | None) -> None:
-            if request.HasField("request_id"):
-                self.client.send(
-                    "ack_result",
-                    consumer_id=request.consumer_id,
-                    request_id=request.request_id,
-                    **({} if error is None else error_fields(error)),
-                )
-
+        is_awaited = request.HasField("request_id")
+        respond = partial(self._send_ack_result, request) if is_awaited else _no_response
         consumer = self._all.get(request.consumer_id)
         if consumer is None or consumer.session is None:
             respond(_not_found())
@@ -168,6 +161,14 @@ class Consumers:
             consumer.acknowledge_in_transaction(consumer.session, request, respond)
         else:
             consumer.acknowledge(consumer.session, request, respond)
+
+    def _send_ack_result(self, request: pb.Ack, error: Exception | None) -> None:
+        self.client.send(
+            "ack_result",
+            consumer_id=request.consumer_id,
+            request_id=request.request_id,
+            **({} if error is None else error_fields(error)),
+        )
 
     def redeliver(self, request: pb.Redeliver) -> None:
         consumer = self._all.get(request.consumer_id)
@@ -525,12 +526,6 @@ class Consumer:
         respond: Callable[[MagnetarError | None], None],
     ) -> None:
         """Acknowledge messages, and call `respond` once that is durable or has failed."""
-
-        def done(error: MagnetarError | None) -> None:
-            self._pending_acknowledgements -= 1
-            respond(error or refusal)
-            self._finish_if_done()
-
         positions, refusal = self._acknowledged(session, request)
         if request.HasField("validation_error"):
             _log.warning(
@@ -542,12 +537,27 @@ class Consumer:
                 request.validation_error,
             )
         self._pending_acknowledgements += 1
-        is_awaited = request.HasField("request_id") or self._close_request is not None
+        is_awaited = respond is not _no_response or self._close_request is not None
+        # A collected acknowledgement keeps its callback, so that one must be small.
+        done = partial(self._answer, respond, refusal) if is_awaited else self._stored
         if request.type == CUMULATIVE:
             last = positions[-1] if positions else None
             session.acknowledge((), last, done, is_awaited=is_awaited)
         else:
             session.acknowledge(positions, None, done, is_awaited=is_awaited)
+
+    def _answer(
+        self,
+        respond: Callable[[MagnetarError | None], None],
+        refusal: InvalidArgument | None,
+        error: MagnetarError | None,
+    ) -> None:
+        respond(error or refusal)
+        self._stored(error)
+
+    def _stored(self, _error: MagnetarError | None) -> None:
+        self._pending_acknowledgements -= 1
+        self._finish_if_done()
 
     def _acknowledged(
         self, session: ConsumerSession, request: pb.Ack
@@ -592,8 +602,7 @@ class Consumer:
                 respond(error)
             else:
                 respond(None)
-            self._pending_acknowledgements -= 1
-            self._finish_if_done()
+            self._stored(None)
 
         self._pending_acknowledgements += 1
         self._client.request(request.request_id, work())
@@ -797,6 +806,10 @@ def _hash_ranges(request: pb.Subscribe) -> HashRanges | None:
 
 def _positions(message_ids: Iterable[pb.MessageId]) -> list[MessagePosition]:
     return [found for one in message_ids if (found := acknowledged_position(one)) is not None]
+
+
+def _no_response(_error: Exception | None) -> None:
+    pass
 
 
 def _not_found() -> ConsumerNotFound:
