@@ -1,7 +1,7 @@
 """Decides when each bookie gets its copy of an add (R26).
 
 The fastest bookies of a write set get it at once, as many as the ack quorum needs. The other copies
-are *spare*. They are collected, so that a bookie gets one request for them in `COLLECT_S`, and
+are *spare*. They are collected, so that a bookie gets one request for them in `collect_s`, and
 saves most of its commits. Each bookie gets its adds in their order, whether they are spare or not.
 
 A bookie's latency counts from the sending of a request, so collecting does not make it look slow.
@@ -25,7 +25,6 @@ from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
 from metadata.bookies import BookieDirectory
 
-COLLECT_S: Final = 0.01
 MIN_PATIENCE_S: Final = 0.003
 PATIENCE_FACTOR: Final = 2
 """An ack quorum is late after this many times its usual latency, but at least `MIN_PATIENCE_S`."""
@@ -104,6 +103,7 @@ class CopySender:
         self._client = client
         self._directory = directory
         self._clock = clock
+        self._collect_s = limits.collect_s
         self._max_bytes = min(REQUEST_BYTES, limits.slow_bookie_bytes // SLOW_BOOKIE_SHARE)
         self._lanes: dict[BookieId, _Lane] = {}
         self._filled: dict[_Lane, bool] = {}
@@ -138,7 +138,7 @@ class CopySender:
             lane.size_bytes += adds.size_bytes
             if (
                 rank < needed
-                or now_s - lane.sent_s >= COLLECT_S
+                or now_s - lane.sent_s >= self._collect_s
                 or lane.size_bytes >= self._max_bytes
                 or lane.count >= REQUEST_ADDS
             ):
@@ -158,7 +158,8 @@ class CopySender:
             self._client.add_all(lane.bookie, lane.take(now_s))
         if self._timer is None:
             if filled:
-                self._timer = asyncio.get_running_loop().call_later(COLLECT_S, self.send_collected)
+                loop = asyncio.get_running_loop()
+                self._timer = loop.call_later(self._collect_s, self.send_collected)
         elif not filled:
             self._timer.cancel()
             self._timer = None

@@ -21,6 +21,8 @@ class LedgerLimits:
         "A bookie that is this many bytes behind the others counts as failed.",
         section="Ledgers",
     )
+    collect_s: float = 0.01
+    """Maximum time for which the copies beyond the ack quorum are collected."""
     quarantine_min_s: float = 1.0
     """How long a failed bookie is avoided for new ledgers. Doubles with each consecutive failure.
     """

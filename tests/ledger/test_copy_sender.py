@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from ledger.bookie_link import REQUEST_ADDS, REQUEST_BYTES
-from ledger.copy_sender import COLLECT_S, MIN_PATIENCE_S
+from ledger.copy_sender import MIN_PATIENCE_S
 from ledger.driver import LedgerStore
 from ledger.limits import LedgerLimits
 from ledger.quorum import Quorums
@@ -26,6 +26,7 @@ FAST_S = 0.0005
 FROZEN_S = 3_600
 THREE = Quorums(3, 3, 2)
 LIMITS = LedgerLimits()
+COLLECT_S = LIMITS.collect_s
 
 
 class TimedBookies:

@@ -115,6 +115,8 @@ class Config:
     memory_budget_bytes: int = 0
     max_stripe_entries: int = 3
     speculative_read_min_s: float = 0.02
+    collect_s: float = 0.01
+    """Most seeds write too seldom for copies to be collected in the default time (R26)."""
     add_timeout_s: float = 1.0
     burst: int = 4
     gap_s: float = 0.05
@@ -195,6 +197,7 @@ def draw(seed: int, workload: str) -> Config:
         config.store.delay_max_s = min(config.store.delay_max_s, 0.005)
         config.links.delay_max_s = min(config.links.delay_max_s, 0.002)
     _draw_spread(config)
+    config.collect_s = random.Random(f"{seed}/spare copies").choice((0.01, 0.3, 1.0))
     # A separate generator, so that the other draws of a seed are unaffected.
     dead = random.Random(f"{seed}/dead letters")
     config.max_deliveries = dead.choice((0, 0, 1, 3))

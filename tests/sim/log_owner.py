@@ -59,6 +59,7 @@ class LedgerUser(Process):
             slow_bookie_bytes=world.config.slow_bookie_bytes,
             max_stripe_entries=world.config.max_stripe_entries,
             speculative_read_min_s=world.config.speculative_read_min_s,
+            collect_s=world.config.collect_s,
             quarantine_min_s=0.2,
             quarantine_max_s=2.0,
             bookies_retry_s=0.3,

@@ -15,8 +15,6 @@ TESTS = {
     "::test_R27_a_close_sends_the_collected_copies_before_it_is_stored",
     "collected_copies_are_overtaken": "tests/ledger/test_copy_sender.py"
     "::test_R26_a_bookie_that_becomes_the_fastest_returns_and_keeps_the_order",
-    "collected_copy_counts_as_stored": "tests/ledger/test_copy_sender.py"
-    "::test_R26_a_collected_copy_does_not_count_for_the_ack_quorum",
     "dead_letter_acknowledged_before_stored": "tests/broker/topic/forwarding"
     "/test_forwarding_faults.py::test_every_dead_letter_arrives_once_and_in_order[0]",
     "decommission_does_not_wait": "tests/server/tools/test_tools.py"
