@@ -26,6 +26,7 @@ from magnetar.errors import (
 from magnetar.ids import LedgerId
 from metadata.backups import DeferredLedgers
 from metadata.batching import in_batches
+from metadata.ledgers import LedgerState
 from metadata.spilled_ledgers import SpilledLedgers
 from metadata.store import MetadataStore
 from metadata.topic_restores import TopicRestoreRepository
@@ -34,6 +35,8 @@ from server.tools.objects import NO_STORE, ObjectCheck
 from server.tools.orphans import Orphans
 from serverlib.runtime.object_store import ObjectStoreError
 
+LATE_COPIES_S: Final = 0.25
+"""The time in which a writer's copies beyond the ack quorum reach their bookies."""
 _GAPS: Final = {**dict.fromkeys(NEGATIVES, "lacks"), Status.DAMAGED: "has a damaged copy of"}
 
 
@@ -167,7 +170,7 @@ async def count_copies(
         if found.findings:
             if repair:
                 await _repair(parts, ledger_id)
-            found = await _check(parts, ledger_id)
+            found = await _check(parts, ledger_id, waits_for_writer=True)
             if found.findings and not await parts.records.exists(ledger_id):
                 return Report()  # it was offloaded or deleted during the check
             found.repaired_ledgers += repair and not found.findings
@@ -183,7 +186,9 @@ async def count_copies(
     return total
 
 
-async def _check(parts: RepairParts, ledger_id: LedgerId) -> Report:
+async def _check(
+    parts: RepairParts, ledger_id: LedgerId, *, waits_for_writer: bool = False
+) -> Report:
     try:
         ledger = await parts.ledgers.open(ledger_id)
     except LedgerNotFound:
@@ -192,6 +197,8 @@ async def _check(parts: RepairParts, ledger_id: LedgerId) -> Report:
         return Report(ledgers=1, findings=[Finding(ledger_id, str(error))])
     metadata = ledger.metadata
     copies = copies_of(metadata, ledger.last_entry)
+    if waits_for_writer and metadata.state is LedgerState.OPEN:
+        await parts.clock.sleep(LATE_COPIES_S)
     problems = [found for copy in copies if (found := await _problem(parts, ledger_id, copy))]
     intact = len(copies) - len(problems)
     if metadata.write_quorum < metadata.wanted_write_quorum:

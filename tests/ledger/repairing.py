@@ -7,6 +7,7 @@ from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
 from magnetar.runtime.clock import SystemClock
+from tests.support.waiting import eventually
 
 
 class SkippingClock(SystemClock):
@@ -45,6 +46,9 @@ async def written(world, quorums=(3, 3, 2), *, close=True):
         await writer.add(bytes([number]) * 1000)
     if close:
         await writer.close()
+    elif quorums[0] == quorums[1]:
+        ensemble = writer.metadata.fragments[-1].ensemble
+        await eventually(lambda: all(9 in entries_on(world, x, writer.metadata) for x in ensemble))
     return writer.metadata
 
 

@@ -77,6 +77,8 @@ class AuthenticationOauth2:
         now_ms, token = self._clock.wall_ms(), self._token
         if now_ms >= token.discard_ms:
             await shield(self._renew())
+            if self._clock.wall_ms() >= self._token.discard_ms:  # the process was paused meanwhile
+                await shield(self._renew())
         elif now_ms >= token.renew_ms:
             self._token = token._replace(renew_ms=now_ms + RETRY_MS)
             self._renew()

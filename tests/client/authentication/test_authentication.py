@@ -122,6 +122,21 @@ async def test_oauth2_shares_a_token_and_renews_it_before_it_expires() -> None:
             await made.header()
 
 
+async def test_oauth2_does_not_use_a_token_that_expired_while_it_was_fetched() -> None:
+    class PausingOnce(list):
+        def append(self, token: str) -> None:
+            clock.skip(0 if self else 10_000)
+            super().append(token)
+
+    clock = SkippingClock()
+    async with IdentityProvider() as provider:
+        provider.issued = PausingOnce()
+
+        header = await AuthenticationOauth2(provider.parameters(), clock=clock).header()
+
+        assert [f"Bearer {one}" for one in provider.issued[1:]] == [header]
+
+
 @pytest.mark.parametrize(
     "parameters, says",
     [

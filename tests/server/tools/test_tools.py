@@ -47,6 +47,20 @@ async def test_fsck_names_a_missing_entry_and_repairs_it_only_on_request(world, 
     assert (repaired.intact_copies, repaired.repaired_ledgers, repaired.findings) == (3, 1, [])
 
 
+async def test_fsck_waits_for_the_copies_that_a_writer_has_collected(world, parts, monkeypatch):
+    ledger = await written(world, close=False)
+    await world.topics.create(TopicRecord(TOPIC, state_ledgers=(ledger.ledger_id,)))
+    entries = entries_on(world, "b", ledger)
+    collected = {3: entries.pop(3)}
+
+    async def sleep(_seconds) -> None:
+        entries.update(collected)
+
+    monkeypatch.setattr(parts.clock, "sleep", sleep)
+
+    assert not (await fsck(parts)).findings
+
+
 async def test_fsck_finds_ledgers_with_two_topics_no_topic_or_no_record(world, parts):
     shared, orphan, _just_created = [await written(world) for _ in range(3)]
     await world.ledgers.update(replace(orphan, created_ms=1), 1)
