@@ -17,8 +17,11 @@ from pathlib import Path
 from typing import Final
 
 WINDOW_BYTES: Final = 4 << 20
-DENSE_BYTES: Final = WINDOW_BYTES // 4
-"""Once this much of a window is read, the next one is loaded. Sparse reads thus load nothing."""
+DENSE_BYTES: Final = WINDOW_BYTES * 3 // 4
+"""Once this much of a window is read, the next one is loaded.
+
+It is well above a third, because a broker spreads its reads over the bookies that have a ledger.
+"""
 _MAX_WINDOWS: Final = 256
 _MAX_LOADS: Final = 4
 

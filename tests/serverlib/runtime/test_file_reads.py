@@ -66,14 +66,14 @@ async def test_writes_and_urgent_reads_pass_reads_that_give_way(file, monkeypatc
 
 @pytest.mark.parametrize(
     ("step_bytes", "writes_are_slow", "expected"),
-    [(20_000, False, [1, 2, 3, 4]), (100_000, False, []), (20_000, True, [])],
+    [(20_000, False, [1, 2, 3, 4]), (60_000, False, []), (20_000, True, [])],
 )
 async def test_dense_reads_load_each_following_window_once_but_not_the_end(
     file, monkeypatch, step_bytes, writes_are_slow, expected
 ):
     loader, window_bytes, loaded = file._reads._loader, 200_000, []
     monkeypatch.setattr(page_loader, "WINDOW_BYTES", window_bytes)
-    monkeypatch.setattr(page_loader, "DENSE_BYTES", window_bytes // 4)
+    monkeypatch.setattr(page_loader, "DENSE_BYTES", window_bytes * 3 // 4)
     monkeypatch.setattr(loader, "_writes_are_slow", lambda: writes_are_slow)
 
     def load(target, source, offset, length, real=os.sendfile):
