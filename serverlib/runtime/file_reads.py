@@ -1,7 +1,8 @@
 """Reads ranges of files without blocking the event loop.
 
 Nearby ranges are merged into one read. Linux can read from the page cache without ever waiting for
-the device, which is cheaper than a switch of threads. All other reads run on threads.
+the device, which is cheaper than a switch of threads. All other reads run on threads, and
+`direct_reads` has the large ones that bypass the page cache.
 """
 
 from __future__ import annotations
@@ -17,12 +18,13 @@ from pathlib import Path
 from typing import Final
 
 from magnetar.runtime.disk import ByteRange
+from serverlib.runtime.direct_reads import DirectReads
 from serverlib.runtime.page_loader import PageLoader
 
 READ_THREADS: Final = 4
 MAX_GAP_BYTES: Final = 16 << 10
 """Reading this much between two ranges costs about as much as another system call."""
-MAX_MERGED_BYTES: Final = 256 << 10
+MAX_MERGED_BYTES: Final = 1 << 20
 MAX_BYTES_ON_LOOP: Final = 2 << 20
 """The most that one call copies from the page cache on the event loop."""
 _SPANS_PER_JOB: Final = 32
@@ -37,6 +39,7 @@ class _Span:
     offset: int
     length: int
     ranges: list[ByteRange]
+    is_direct: bool = False
 
     def split(self, data: bytes | memoryview) -> list[bytes]:
         start = self.offset
@@ -51,6 +54,7 @@ class FileReads:
         self._threads = ThreadPoolExecutor(READ_THREADS, f"read-{name}")
         self._urgent_threads = ThreadPoolExecutor(READ_THREADS, f"urgent-read-{name}")
         self._loader = PageLoader(name, writes_are_slow)
+        self._direct = DirectReads(MAX_BYTES_ON_LOOP)
         self._one_at_a_time = threading.Lock()
         self._buffer = memoryview(bytearray(MAX_BYTES_ON_LOOP))
 
@@ -67,7 +71,9 @@ class FileReads:
         found: list[bytes] = []
         spans = _merged(ranges)
         for span in spans:
-            self._loader.note_read(path, span.offset, span.length, file_bytes)
+            span.is_direct = self._direct.choose(path, span.offset, span.length)
+            if not span.is_direct:
+                self._loader.note_read(path, span.offset, span.length, file_bytes)
         cached = self._read_cached(descriptor, spans, found) if _NO_WAIT else 0
         threads = self._urgent_threads if urgent else self._threads
         for start in range(cached, len(spans), _SPANS_PER_JOB):
@@ -87,7 +93,7 @@ class FileReads:
         left_bytes = MAX_BYTES_ON_LOOP
         for number, span in enumerate(spans):
             left_bytes -= span.length
-            if left_bytes < 0:
+            if left_bytes < 0 or span.is_direct:
                 return number
             buffer = self._buffer[: span.length]
             try:
@@ -106,7 +112,9 @@ class FileReads:
             for span in spans:
                 gives_way = not urgent and self._writes_are_slow()
                 with self._one_at_a_time if gives_way else nullcontext():
-                    found += span.split(read_fully(descriptor, span.offset, span.length))
+                    place = span.offset, span.length
+                    data = self._direct.read(path, *place) if span.is_direct else None
+                    found += span.split(data or read_fully(descriptor, *place))
         finally:
             os.close(descriptor)
         return found

@@ -249,7 +249,7 @@ class LogReader:
             found = await self.log.read(after, max_entries, max_bytes)
         # An entry that exceeds this reader's part of the budget would be evicted before its use.
         fits = found and len(found[-1].body) <= self._read_ahead.buffer_bytes(self.log.tenant)
-        self._refill_bytes = max_bytes // 2 if fits else 0
+        self._refill_bytes = max_bytes if fits else 0
         return found
 
     async def _wait_for_skip(self, after: Position, error: MagnetarError) -> Position | None:

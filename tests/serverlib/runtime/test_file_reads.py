@@ -1,6 +1,7 @@
 """Reads of real files are merged, and do not wait for the device on the event loop."""
 
 import asyncio
+import errno
 import os
 import random
 import threading
@@ -36,11 +37,12 @@ def reading_threads(monkeypatch):
 
 
 async def test_a_cold_page_cache_takes_few_reads_and_none_on_the_loop(file, reading_threads):
+    await file.read_ranges(RANGES)  # the first read is direct
     os.posix_fadvise(file._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
 
     assert await file.read_ranges(RANGES) == EXPECTED
 
-    assert len(reading_threads) <= 4
+    assert 0 < len(reading_threads) <= 4
     assert threading.current_thread() not in reading_threads
 
 
@@ -48,6 +50,38 @@ async def test_ranges_may_be_unordered_or_pass_the_end(file):
     found = await file.read_ranges([(9, 2), (0, 10), (len(CONTENT) - 1, 5), (len(CONTENT) + 9, 1)])
 
     assert found == [CONTENT[9:11], CONTENT[:10], CONTENT[-1:], b""]
+
+
+@pytest.fixture
+def direct_reads(monkeypatch):
+    paths = []
+
+    def opened(path, flags, *mode, real=os.open):
+        if flags & os.O_DIRECT:
+            paths.append(path)
+        return real(path, flags, *mode)
+
+    monkeypatch.setattr(os, "open", opened)
+    return paths
+
+
+@pytest.mark.parametrize("offset", [0, 1, 4_095, len(CONTENT) - 100_000])
+async def test_a_large_range_bypasses_the_page_cache_only_when_it_is_first_read(
+    file, direct_reads, offset
+):
+    for _ in range(3):
+        assert await file.read_ranges([(offset, 100_000)]) == [CONTENT[offset : offset + 100_000]]
+        assert len(direct_reads) == 1
+
+
+async def test_a_file_system_without_direct_reads_is_asked_once(file, direct_reads, monkeypatch):
+    def refuse(descriptor, buffers, offset, flags=0):
+        raise OSError(errno.EINVAL, "Invalid argument")
+
+    monkeypatch.setattr(os, "preadv", refuse)
+    for offset in (0, 100_000):
+        assert await file.read_ranges([(offset, 100_000)]) == [CONTENT[offset : offset + 100_000]]
+    assert len(direct_reads) == 1
 
 
 async def test_writes_and_urgent_reads_pass_reads_that_give_way(file, monkeypatch):
