@@ -41,21 +41,19 @@ def install(rate_file):
 
 
 def delay_reads(delay_file):
-    real_read = os.pread
-    real_cached_read = os.preadv
+    def delayed(real_read):
+        def read(*arguments):
+            with suppress(FileNotFoundError, ValueError):
+                delay_s = float(delay_file.read_text())
+                if arguments[3:] == (os.RWF_NOWAIT,):
+                    raise BlockingIOError
+                time.sleep(delay_s)
+            return real_read(*arguments)
 
-    def read(*arguments):
-        with suppress(FileNotFoundError, ValueError):
-            time.sleep(float(delay_file.read_text()))
-        return real_read(*arguments)
+        return read
 
-    def cached_read(*arguments):
-        if delay_file.exists():
-            raise BlockingIOError
-        return real_cached_read(*arguments)
-
-    os.pread = read
-    os.preadv = cached_read
+    os.pread = delayed(os.pread)
+    os.preadv = delayed(os.preadv)
 
 
 if sys.orig_argv[1:4] == ["-m", "magnetar", "bookie"]:
