@@ -12,8 +12,9 @@ import runpy
 import sys
 import time
 from pathlib import Path
+from typing import TextIO
 
-from serverlib.runtime.file_disk import FileAppendFile
+import magnetar
 
 _FAIL = "fail"
 
@@ -50,12 +51,27 @@ class SyncHook:
 
     def install(self) -> None:
         self.heal()
-        real_sync, real_write, real_append = os.fdatasync, os.pwrite, FileAppendFile._append
         sizes = self._sizes.open("w", buffering=1)
+        if magnetar.__version__ == "0.6.0":  # its bookies sync after they write
+            self._hook_syncs(sizes)
+        else:
+            self._hook_direct_writes(sizes)
 
-        def sync(descriptor: int) -> None:  # bookies up to 0.6.0 sync after they write
+    def _hook_syncs(self, sizes: TextIO) -> None:
+        real_sync = os.fdatasync
+
+        def sync(descriptor: int) -> None:
+            size = os.fstat(descriptor).st_size
             self._suffer_fault()
             real_sync(descriptor)
+            sizes.write(f"{size} {Path(f'/proc/self/fd/{descriptor}').resolve()}\n")
+
+        os.fdatasync = sync
+
+    def _hook_direct_writes(self, sizes: TextIO) -> None:
+        from serverlib.runtime.file_disk import FileAppendFile
+
+        real_write, real_append = os.pwrite, FileAppendFile._append
 
         def write(descriptor: int, data: bytes, offset: int) -> int:
             count = real_write(descriptor, data, offset)
@@ -68,7 +84,7 @@ class SyncHook:
             sizes.write(f"{end} {file._path.resolve()}\n")
             return end
 
-        os.fdatasync, os.pwrite, FileAppendFile._append = sync, write, append
+        os.pwrite, FileAppendFile._append = write, append
 
     def _suffer_fault(self) -> None:
         if fault := self._fault.read_text():
