@@ -98,7 +98,8 @@ class Indexer:
         ):
             self._schedule()
         elif self._pause is None:
-            self._start_pause(self._clock.monotonic_s() + self._limits.max_index_delay_s)
+            deadline_s = self._clock.monotonic_s() + self._limits.max_index_delay_s
+            self._start_pause(self._limits.index_pause_s, deadline_s)
 
     def waiting_memory_bytes(self) -> int:
         """Return the memory of the records that are not indexed yet."""
@@ -161,15 +162,16 @@ class Indexer:
 
     # internals
 
-    def _start_pause(self, deadline_s: float) -> None:
+    def _start_pause(self, pause_s: float, deadline_s: float) -> None:
         self._has_grown = False
-        self._pause = asyncio.get_running_loop().call_later(
-            self._limits.index_pause_s, self._paused, deadline_s
-        )
+        loop = asyncio.get_running_loop()
+        self._pause = loop.call_later(pause_s, self._paused, pause_s, deadline_s)
 
-    def _paused(self, deadline_s: float) -> None:
-        if self._has_grown and self._clock.monotonic_s() + self._limits.index_pause_s < deadline_s:
-            self._start_pause(deadline_s)
+    def _paused(self, pause_s: float, deadline_s: float) -> None:
+        """Each further pause is twice as long, because waking up costs about as much as an add."""
+        left_s = deadline_s - self._clock.monotonic_s()
+        if self._has_grown and left_s > self._limits.index_pause_s:
+            self._start_pause(min(2 * pause_s, left_s), deadline_s)
         else:
             self._write_scheduled()
 

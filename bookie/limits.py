@@ -75,7 +75,7 @@ class BookieLimits:
         0,
         10,
         "How long synced records are batched before they are written to the index. Unless it is"
-        " set, the pause is repeated while records keep arriving, for up to half a second.",
+        " set, the pause is extended while records keep arriving, for up to half a second.",
     )
     idle_mark_s: float = 0.1
     """Idle time after which the log writes a marker that its last commit is durable."""

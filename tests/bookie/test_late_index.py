@@ -140,3 +140,17 @@ async def test_R24_steady_adds_are_indexed_within_a_second_or_the_set_pause(limi
             await asyncio.sleep(0.007)
 
         assert min_s <= loop.time() - began_s <= max_s
+
+
+@in_virtual_time
+async def test_steady_adds_rarely_wake_the_indexer():
+    loop = asyncio.get_running_loop()
+    async with harness(BookieLimits()) as it:
+        indexer = it.storage.indexer
+        indexer._clock = Mock(monotonic_s=loop.time)
+        indexer._paused = paused = Mock(wraps=indexer._paused)
+        for entry in range(140):
+            await it.add(request(entry))
+            await asyncio.sleep(0.007)
+
+        assert 2 <= paused.call_count <= 12
