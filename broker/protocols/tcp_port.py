@@ -108,11 +108,13 @@ class UnsentBytes:
     Call `count` after each write, and `clear` when the socket has room again or is closed.
     """
 
-    __slots__ = ("_account", "_transport")
+    __slots__ = ("_account", "_transport", "is_counted")
 
     def __init__(self, broker: Broker, transport: asyncio.Transport) -> None:
         self._transport = transport
         self._account = Account(broker.memory.deliveries, "")
+        self.is_counted = False
+        """Whether the budget counts any bytes. If not, `is_full` is false."""
 
     @property
     def is_full(self) -> bool:
@@ -124,9 +126,11 @@ class UnsentBytes:
         if size_bytes and size_bytes > self._transport.get_write_buffer_limits()[1]:
             if not self._account.size_bytes:
                 self._account.tenant = tenant
+            self.is_counted = True
             self._account.set(size_bytes)
 
     def clear(self) -> None:
+        self.is_counted = False
         self._account.set(0)
 
 

@@ -114,7 +114,9 @@ class BatchParts:
         """Return True if `may_acknowledge` would allow each position, and learn nothing from it."""
         if not self.is_empty or self._session.has_divided:
             return False
-        return self._support.is_confirmed or not any([one.batch_mask for one in positions])
+        if self._support.is_confirmed or not positions:
+            return True
+        return not any([one.batch_mask for one in positions])
 
     def may_acknowledge(self, position: MessagePosition) -> bool:
         """Return False for a whole entry of which the consumer has only a part."""

@@ -76,7 +76,9 @@ class Client:
         size_bytes = self.unsent_bytes()
         if size_bytes >= self._backlog_limit:
             self._was_full = True
-        return self._backlog_limit if self._was_full or self.unsent.is_full else size_bytes
+        if self._was_full or (self.unsent.is_counted and self.unsent.is_full):
+            return self._backlog_limit
+        return size_bytes
 
     def drained(self) -> None:
         """Resume delivery, because the socket has room."""
@@ -99,8 +101,8 @@ class Client:
         if self.is_closed or self._transport.is_closing():
             return
         self._transport.write(data)
-        self.unsent.count(next(iter(self.connection.uses), ""))
-        after_bytes = self.unsent_bytes()
+        if after_bytes := self.unsent_bytes():
+            self.unsent.count(next(iter(self.connection.uses), ""))
         if after_bytes > self._backlog_limit + MAX_UNSENT_BYTES:
             self.abort("it does not read its responses")
         elif after_bytes <= self._backlog_limit // 4 < before_bytes:

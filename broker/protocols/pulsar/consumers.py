@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final, cast
+from typing import Final
 
 from cachetools import FIFOCache
 
@@ -51,7 +51,7 @@ from broker.protocols.pulsar.outbound import (
     with_gaps,
 )
 from broker.protocols.pulsar.prefixes import DECODED_TYPES, Prefixes, UnknownIds, Unprefixed
-from broker.protocols.pulsar.runs import Frame, RunEncoder, entry_ids_of
+from broker.protocols.pulsar.runs import RunEncoder, entry_ids_of
 from broker.protocols.pulsar.schemas import Schemas, schema_of
 from broker.protocols.pulsar.sent_chunks import SentChunks
 from broker.protocols.pulsar.transactions import transaction_id_of
@@ -357,15 +357,15 @@ class Consumer:
 
     def _deliver_run(self, session: ConsumerSession, delivery: RunDelivery) -> None:
         """Send the batches of Pulsar's producers unchanged, if all are and nothing is waiting."""
-        if self._parts.is_empty and not (
-            self._cuts_erased or self._unsent.messages or self._waiting
+        if (
+            self._parts.is_empty
+            and not (self._cuts_erased or self._unsent.messages or self._waiting)
+            and (encoded := self._encoder.encode(delivery))
         ):
-            frames = self._encoder.frames(delivery)
-            if None not in frames:
-                data, batch_bytes = self._encoder.join(cast("list[Frame]", frames))
-                self._traffic.count_out(delivery.messages, batch_bytes)
-                self._client.write(data)
-                return
+            data, batch_bytes = encoded
+            self._traffic.count_out(delivery.messages, batch_bytes)
+            self._client.write(data)
+            return
         for one in delivery.singly():
             self._deliver_converted(session, one, may_be_chunk=False)
 

@@ -47,7 +47,7 @@ _RECEIPT_HEADS: Final = [
 ]
 """What precedes the body of a `send_receipt`, by the body's size."""
 _RECEIPT: Final = b"\x08%b\x10%b\x1a%c\x08%b\x10%b\x20%b"
-_ledger_varint: Final = lru_cache(4_096)(varint)
+ledger_varint: Final = lru_cache(4_096)(varint)
 
 
 class FrameReader:
@@ -132,7 +132,7 @@ def encode(name: str, batch_bytes: int = 0, **fields: Any) -> bytes:
 def encode_receipt(send: SendIds, ledger_id: int, entry_id: int) -> bytes:
     """Encode the `send_receipt` for a `send` as `encode` would, but several times as fast."""
     producer, sequence, highest, _ = send
-    ledger = _ledger_varint(ledger_id)
+    ledger = ledger_varint(ledger_id)
     entry = varint(entry_id)
     body = _RECEIPT % (producer, sequence, len(ledger) + len(entry) + 2, ledger, entry, highest)
     return _RECEIPT_HEADS[len(body)] + body

@@ -8,10 +8,12 @@ from typing import Final, cast
 from broker.api.requests import EntryIds
 from broker.api.single_ids import EARLY_CHUNK, INDEX_SHIFT
 from broker.protocols.pulsar import commands_pb2 as pb
+from broker.protocols.pulsar.frames import ledger_varint
 from broker.protocols.pulsar.message_ids import LATEST
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
 from magnetar.entry import WireProtocol
 from magnetar.entry.foreign import foreign_batch_of
+from magnetar.varint import varint
 
 COPIED_BYTES: Final = 2 << 10
 """The batch of a smaller entry is copied out of it, which is faster than a view."""
@@ -24,6 +26,8 @@ _HEAD: Final = struct.Struct(">II3sBBB")
 _COMMAND_START: Final = pb.Command(type=pb.Command.DELIVER_FIELD_NUMBER, deliver=pb.Deliver())
 _BEFORE_SIZE: Final = _COMMAND_START.SerializeToString()[:-1]
 _ID_TAG: Final = pb.Deliver(message_id=pb.MessageId()).SerializeToString()[0]
+_ID_START: Final = b"\x08%b\x10"
+"""A `MessageId` up to the value of its entry id."""
 _MAX_PLAIN_ID: Final = min(EARLY_CHUNK, 1 << INDEX_SHIFT)
 _parse_columns: Final = pb.AckColumns.FromString
 
@@ -37,26 +41,28 @@ class RunEncoder:
     def __init__(self, consumer_id: int, partition: int, epoch: int | None, max_bytes: int) -> None:
         own = pb.Deliver(consumer_id=consumer_id, redelivery_count=0, consumer_epoch=epoch)
         self._own = own.SerializeToString()
-        self._partition = partition
+        self._id_end = pb.MessageId(partition=partition).SerializeToString()
         self._max_bytes = max_bytes
         self._form = RunEncoder, len(self._own), max_bytes
 
-    def frames(self, delivery: RunDelivery) -> list[Frame | None]:
-        """Return each entry's frame, or None if it is not a batch of Pulsar that fits."""
-        return delivery.encoded(self._form, self._encode)
+    def encode(self, delivery: RunDelivery) -> tuple[bytes, int] | None:
+        """Return the frames for this consumer, and the size of their batches.
 
-    def join(self, frames: list[Frame]) -> tuple[bytes, int]:
-        """Return these frames for this consumer, and the size of their batches."""
-        if len(frames) == 1:
-            return self._own.join(frames[0]), len(frames[0][1])
-        heads, batches = zip(*frames, strict=True)
+        Return None unless each entry is a batch of Pulsar that fits.
+        """
+        frames = delivery.encoded(self._form, self._encode)
+        if len(frames) == 1 and (frame := frames[0]):
+            return self._own.join(frame), len(frame[1])
+        if None in frames:
+            return None
+        heads, batches = zip(*cast("list[Frame]", frames), strict=True)
         parts = [self._own] * (3 * len(frames))
         parts[0::3] = heads
         parts[2::3] = batches
         return b"".join(parts), sum(map(len, batches))
 
     def _encode(self, entries: Entries) -> tuple[list[Frame | None], int]:
-        message_id = pb.MessageId(ledger_id=entries[0].ledger_id, partition=self._partition)
+        id_start = _ID_START % ledger_varint(entries[0].ledger_id)
         frames: list[Frame | None] = []
         memory_bytes = len(entries) * FRAME_OVERHEAD_BYTES
         for entry in entries:
@@ -69,8 +75,7 @@ class RunEncoder:
             if protocol != _PULSAR or len(batch) > self._max_bytes:
                 frames.append(None)
                 continue
-            message_id.entry_id = entry.entry_id
-            encoded = message_id.SerializeToString()
+            encoded = id_start + varint(entry.entry_id) + self._id_end
             size = 2 + len(encoded) + len(self._own)  # below 128, so that it takes one byte
             head = _HEAD.pack(
                 8 + size + len(batch), 4 + size, _BEFORE_SIZE, size, _ID_TAG, len(encoded)
