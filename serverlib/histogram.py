@@ -59,18 +59,22 @@ class Histogram:
         self.counts[bisect_left(self.bounds, value)] += count
         self.sum += value * count
 
-    def observe_ages(self, now_ms: int, times_ms: Sequence[int]) -> None:
+    def observe_ages(self, now_ms: int, times_ms: Sequence[int], repeats: int = 1) -> None:
         """Observe the seconds since each of these ascending times. A future time counts as 0."""
         start = 0
         end = len(times_ms)
         while start < end and (age_ms := now_ms - times_ms[start]) > 0:
             bucket = bisect_left(self.bounds, age_ms / 1000)
+            if times_ms[start] == times_ms[-1]:
+                self.counts[bucket] += (end - start) * repeats
+                self.sum += age_ms * (end - start) * repeats / 1000
+                return
             below_ms = int(self.bounds[bucket - 1] * 1000) if bucket else 0
             stop = bisect_left(times_ms, now_ms - below_ms, start + 1)
-            self.counts[bucket] += stop - start
-            self.sum += (now_ms * (stop - start) - sum(times_ms[start:stop])) / 1000
+            self.counts[bucket] += (stop - start) * repeats
+            self.sum += (now_ms * (stop - start) - sum(times_ms[start:stop])) * repeats / 1000
             start = stop
-        self.counts[0] += end - start
+        self.counts[0] += (end - start) * repeats
 
     def last_minute(self, now_s: float) -> list[float]:
         """Estimate how many observations fell into each bucket during the last minute.

@@ -604,7 +604,8 @@ class Topic:
         self._notify_scheduled = False
         if self.subscribing.served:
             self._next_turn.call(self._offer_new_entries)
-        self._wake_readers()
+        if self.fetcher is not None or self.features.created:
+            self._wake_readers()
 
     def _offer_new_entries(self) -> None:
         """Serve all subscriptions, one after the other, while the entries are hot."""
@@ -614,6 +615,8 @@ class Topic:
                 subscription.offer_new_entries(new)
             except Exception as error:  # a fault of one must not stop the others
                 report_exception(error)
+        if new is not None:
+            new.count_in(self.meters)
 
     def _wake_readers(self) -> None:
         for feature in self.features:

@@ -42,7 +42,8 @@ def test_quantiles_are_interpolated_within_a_bucket() -> None:
     assert (found["0.5"], found["0.99"], found["1.0"]) == pytest.approx((1.51, 150, 200), rel=0.01)
 
 
-def test_ages_are_counted_as_single_observations_would_be():
+@pytest.mark.parametrize("repeats", [0, 1, 3])
+def test_ages_are_counted_as_single_observations_would_be(repeats):
     random = Random(1)
     near_bounds = [round(bound * 1000) + off for bound in SECONDS for off in (-1, 0, 1)]
     for _ in range(50):
@@ -50,8 +51,8 @@ def test_ages_are_counted_as_single_observations_would_be():
         together = Histogram(SECONDS, 0)
         singly = Histogram(SECONDS, 0)
 
-        together.observe_ages(1_000_000, times_ms)
-        for time_ms in times_ms:
+        together.observe_ages(1_000_000, times_ms, repeats)
+        for time_ms in times_ms * repeats:
             singly.observe(max(1_000_000 - time_ms, 0) / 1000)
 
         assert (together.counts, together.sum) == (singly.counts, pytest.approx(singly.sum))

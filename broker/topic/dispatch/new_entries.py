@@ -9,6 +9,7 @@ from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
 from broker.topic.log.run import Stretch
 from broker.topic.log.topic_log import TopicLog
+from broker.topic.meters import Meters
 from ledger.position import BEFORE_FIRST
 from magnetar.runtime.clock import Clock
 
@@ -18,7 +19,16 @@ T = TypeVar("T")
 class NewEntries(RunDelivery):
     """Plain entries at the end of the log. It is also their delivery in the epoch 0."""
 
-    __slots__ = ("_encodings", "ends", "first_ordinal", "now_ms", "size_bytes", "times_ms")
+    __slots__ = (
+        "_encodings",
+        "deliveries",
+        "ends",
+        "first_ordinal",
+        "now_ms",
+        "size_bytes",
+        "times_ms",
+        "tracked_deliveries",
+    )
 
     def __init__(self, stretch: Stretch, now_ms: int) -> None:
         run, start, end = stretch
@@ -30,6 +40,15 @@ class NewEntries(RunDelivery):
         self.times_ms = run.times_ms[start:end]
         self.now_ms = now_ms
         self._encodings: dict[Hashable, list[Any]] = {}
+        self.deliveries = 0
+        """How many followers got the entries."""
+        self.tracked_deliveries = 0
+        """How many of them track their messages in flight."""
+
+    def count_in(self, meters: Meters) -> None:
+        """Update the metrics that the subscriptions share, once all followers are served."""
+        meters.outgoing.count(self.messages * self.deliveries, self.size_bytes * self.deliveries)
+        meters.end_to_end_seconds.observe_ages(self.now_ms, self.times_ms, self.tracked_deliveries)
 
     def encoded(self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]) -> list[T]:
         """Keep the encoding here and not in the cache, because all followers use it at once."""

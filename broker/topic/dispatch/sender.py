@@ -196,10 +196,12 @@ class Sender:
         """Like a pass that sends these entries as one run. The reader has already skipped them."""
         progress = self.progress
         self.chunk_tracker.read_until_ms = new.times_ms[-1]
-        self._now_ms = new.now_ms
         if self._tracked:
             self.outstanding.sent_new(new, consumer, progress.abort_epoch)
-        self._count(new.messages, new.size_bytes, new.times_ms)
+            self.last_delivered_ms = new.now_ms
+            new.tracked_deliveries += 1
+        new.deliveries += 1
+        self.traffic.count(new.messages, new.size_bytes)
         if progress.epoch:
             consumer.deliver(RunDelivery(new.stretch, new.places, new.messages, progress.epoch))
         else:

@@ -362,8 +362,9 @@ class TopicLog:
         transactions = self.transactions
         if first < transactions.known_from or first < self.managed.record.compaction.erased_below:
             return None
-        for aborted_from, _ in transactions.aborted.between(first, run.ordinals[-1]):
-            return run, start, max(bisect_right(run.ordinals, aborted_from) - 1, start)
+        if first < transactions.aborted.end:
+            for aborted_from, _ in transactions.aborted.between(first, run.ordinals[-1]):
+                return run, start, max(bisect_right(run.ordinals, aborted_from) - 1, start)
         return run, start, end
 
     def _checked(self, entry: StoredEntry) -> StoredEntry:
