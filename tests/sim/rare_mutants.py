@@ -3,6 +3,8 @@
 TESTS = {
     "acknowledgement_read_across_seek": "tests/broker/topic/dispatch/test_following.py"
     "::test_an_event_has_the_same_outcome[exclusive-seek]",
+    "backup_keeps_no_ledger": "tests/broker/test_backups.py"
+    "::test_deletions_wait_for_the_end_of_a_backup",
     "backup_misses_changed_nodes": "tests/broker/test_backups.py"
     "::test_a_backup_has_the_ledgers_and_topics_that_begin_just_before_its_pause",
     "backup_pauses_no_confirmation": "tests/broker/test_backups.py"
