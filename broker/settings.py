@@ -633,7 +633,10 @@ class BrokerLimits:
         " that budget.",
     )
     read_ahead_bytes: int = setting(
-        MIB, 64 * KIB, 64 * MIB, "Maximum bytes that a subscription reads ahead of its consumers."
+        MIB,
+        64 * KIB,
+        64 * MIB,
+        "Maximum bytes of one read ahead of a subscription's consumers. It can hold two reads.",
     )
     read_ahead_entries: int = 1_000
     """Maximum number of entries (stored batches) that a subscription reads ahead of its consumers.
