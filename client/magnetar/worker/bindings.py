@@ -18,6 +18,7 @@ from magnetar.message import Message
 from magnetar.sending.payloads import TOMBSTONE
 from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
 from magnetar.worker.exactly_once import ExactlyOnceListener
+from magnetar.worker.function_listener import AtLeastOnceListener
 from magnetar.worker.options import HandlerOptions
 from magnetar.worker.outputs import Outputs, Publisher, with_keys
 from magnetar.worker.signatures import Signature
@@ -48,14 +49,11 @@ def listen(
     outputs = binding.outputs
     publisher = publisher.with_schema(outputs.schema if outputs else None)
     kind: Callable[..., Listener] = Listener
-    if outputs is not None and outputs.transaction_timeout_s is not None:
-        kind = partial(
-            ExactlyOnceListener,
-            client=client,
-            publisher=publisher,
-            output=outputs.topic,
-            timeout_s=outputs.transaction_timeout_s,
-        )
+    if outputs is not None:
+        kind = AtLeastOnceListener
+        if outputs.transaction_timeout_s is not None:
+            kind = partial(ExactlyOnceListener, timeout_s=outputs.transaction_timeout_s)
+        kind = partial(kind, client=client, publisher=publisher, output=outputs.topic)
     return client._all_listeners().add(
         binding.topics,
         binding.subscription,
@@ -96,12 +94,9 @@ def _handler(binding: Binding, publisher: Publisher, threads: HandlerThreads) ->
 
     run = in_loop(collect_in_loop) if uses_loop else in_thread(collect, threads)
 
-    async def handle(message: Message) -> None:
-        await publisher.publish(with_keys(message, await run(message)), outputs.topic)
-
     async def prepare(message: Message) -> object:
         results = with_keys(message, await run(message))
         await publisher.prepare(results, outputs.topic)
         return results
 
-    return handle if outputs.transaction_timeout_s is None else prepare
+    return prepare

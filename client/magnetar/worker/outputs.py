@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
-from functools import partial
 from itertools import count
 from typing import Any, Final, Generic, NamedTuple
 
@@ -213,6 +212,11 @@ def is_to_blame(failure: Failure, default_topic: str) -> bool:
     )
 
 
+def warn_of_retry(failure: Failure, attempt: int) -> None:
+    if attempt % ATTEMPTS_PER_WARNING == 0:
+        _log.warning("cannot publish a result to %s; retrying: %s", *failure)
+
+
 class Publisher:
     """Publishes the results of an app's functions."""
 
@@ -230,7 +234,7 @@ class Publisher:
         return self._with_schemas.setdefault(id(schema), Publisher(self._client, schema))
 
     async def register_schema(self, outputs: Outputs) -> None:
-        """Raise IncompatibleSchema before an input fails for it. `publish` retries the rest."""
+        """Raise IncompatibleSchema before an input fails for it. `prepare` retries the rest."""
         if outputs.schema is None:
             return
         try:
@@ -251,38 +255,20 @@ class Publisher:
         producer._keep_order_on_failure()
         return producer
 
-    async def publish(self, outputs: list[Encoded], default_topic: str) -> None:
-        """Publish the outputs in order, and wait until all are durable.
+    async def prepare(self, outputs: list[Encoded], default_topic: str) -> None:
+        """Open the producers of the outputs, and check that they can be sent.
 
         An error is raised only if the outputs are to blame. Others are retried, so that an outage
         of the output topic does not turn valid inputs into dead letters.
         """
-
-        async def send() -> Failure | None:
-            nonlocal outputs
-            failure = await self._check(outputs) if len(outputs) > 1 else None
-            if failure is None:
-                outputs, failure = await self.attempt(outputs)
-            return failure
-
-        await self._retry(send, default_topic)
-
-    async def prepare(self, outputs: list[Encoded], default_topic: str) -> None:
-        """Open the producers and check the outputs, with the errors and retries of `publish`."""
-        await self._retry(partial(self._check, outputs), default_topic)
-
-    async def _retry(
-        self, step: Callable[[], Awaitable[Failure | None]], default_topic: str
-    ) -> None:
-        backoff = self._connections.backoff()
+        backoff = None
         for attempt in count():
-            if (failure := await step()) is None:
+            if (failure := await self._check(outputs)) is None:
                 return
-            topic, error = failure
             if is_to_blame(failure, default_topic):
-                raise error
-            if attempt % ATTEMPTS_PER_WARNING == 0:
-                _log.warning("cannot publish a result to %s; retrying: %s", topic, error)
+                raise failure[1]
+            warn_of_retry(failure, attempt)
+            backoff = backoff or self._connections.backoff()
             await self._connections.clock.sleep(backoff.next_s())
 
     async def _check(self, outputs: list[Encoded]) -> Failure | None:

@@ -49,7 +49,7 @@ def copying(topic, **options):
 
 
 def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monkeypatch):
-    monkeypatch.setattr("magnetar.worker.exactly_once.MAX_INPUTS", 50)
+    monkeypatch.setattr("magnetar.worker.function_listener.MAX_INPUTS", 50)
     app, sizes, attempt = App(), [], Publisher.attempt
     for name in (topic, f"{topic}-out"):
         client.admin.topics.create(name, partitions=2)
@@ -78,7 +78,7 @@ def test_inputs_share_transactions_and_keep_their_order(url, client, topic, monk
 @pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
 @pytest.mark.parametrize("how", ["aborted", "unknown"])
 def test_a_failed_commit_repeats_no_result(url, client, topic, monkeypatch, kind, how):
-    monkeypatch.setattr("magnetar.worker.exactly_once.MAX_INPUTS", 30)
+    monkeypatch.setattr("magnetar.worker.function_listener.MAX_INPUTS", 30)
     commit, calls = Transaction.commit, []
 
     async def fails_twice(self):
@@ -127,7 +127,7 @@ def test_an_input_that_is_redelivered_while_it_waits_has_one_result(
     async def copy(number: int, message: Message):
         if number == 1 and not calls[1]:
             listener = app._listeners[0][1]
-            await eventually(lambda: listener._in_transaction)
+            await eventually(lambda: listener._taken)
             listener.consumer.negative_acknowledge(message, 0)  # as an acknowledgement timeout
         calls[number] += 1
         return number

@@ -1,0 +1,120 @@
+"""A function without `exactly_once` goes on while its results are being stored."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+
+import pytest
+
+from magnetar import App, ConsumerType, DeadLetterPolicy, Message
+from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, OperationTimeout
+from magnetar.sending.producer_cache import ProducerCache
+from magnetar.testing import wait_until_drained
+from magnetar.worker.outputs import Publisher
+from tests.client.worker.conftest import read_all
+from tests.client.worker.jobs import drain
+from tests.support.waiting import eventually
+
+
+def send(client, topic, count, keys=1):
+    with client.create_producer(topic) as producer:
+        for number in range(count):
+            producer.send_async(b"%d" % number, partition_key=str(number % keys))
+
+
+def numbers(client, topic):
+    by_key = defaultdict(list)
+    for one in read_all(client, topic):
+        by_key[int(one.partition_key)].append(int(one.data))
+    return by_key
+
+
+def fail_sends(monkeypatch, errors):
+    """Raise the next of `errors[payload]` instead of sending that result."""
+    original = ProducerCache.send
+
+    async def send_or_fail(cache, topic, content, *arguments, **options):
+        if topic.endswith("-out") and errors.get(content):
+            raise errors[content].pop()
+        return await original(cache, topic, content, *arguments, **options)
+
+    monkeypatch.setattr(ProducerCache, "send", send_or_fail)
+
+
+def test_calls_go_on_up_to_a_bound_and_nothing_is_acknowledged_early(
+    url, client, topic, monkeypatch
+):
+    monkeypatch.setattr("magnetar.worker.function_listener.MAX_INPUTS", 10)
+    app, calls, disk, attempt = App(), [], asyncio.Event(), Publisher.attempt
+
+    async def slow(*arguments):
+        await disk.wait()
+        return await attempt(*arguments)
+
+    @app.function(topic, "s", output=f"{topic}-out")
+    async def copy(data: bytes):
+        calls.append(data)
+        return data
+
+    async def run():
+        async with app.running(url) as own:
+            await eventually(lambda: len(calls) > 10)
+            with pytest.raises(OperationTimeout, match="the backlog is 100"):
+                await wait_until_drained(own, topic, "s", timeout_s=0.15)
+            assert len(calls) <= 21
+            disk.set()
+            await wait_until_drained(own, topic, "s")
+
+    monkeypatch.setattr(Publisher, "attempt", slow)
+    send(client, topic, 100)
+    asyncio.run(run())
+
+    assert numbers(client, f"{topic}-out") == {0: list(range(100))}
+
+
+@pytest.mark.parametrize("concurrency", [1, 4])
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Exclusive])
+@pytest.mark.parametrize("error", [InvalidArgument, BacklogQuotaExceeded])
+def test_a_failed_result_is_neither_overtaken_nor_lost(
+    url, client, topic, monkeypatch, error, kind, concurrency
+):
+    app, retried = App(), set()
+    errors = {b"20": [error("refused")] * 50}
+
+    @app.function(topic, "s", output=f"{topic}-out", consumer_type=kind, redelivery_backoff=[0.01])
+    async def copy(message: Message):
+        if message.redelivery_count:
+            retried.add(message.data)
+            errors.clear()
+        return message.data
+
+    if error is BacklogQuotaExceeded:
+        del errors[b"20"][2:]
+    send(client, topic, 90, keys=3)
+    fail_sends(monkeypatch, errors)
+    drain(app, url, (topic, "s"), concurrency=concurrency)
+
+    assert numbers(client, f"{topic}-out") == {key: list(range(key, 90, 3)) for key in range(3)}
+    assert retried == ({b"20"} if error is InvalidArgument else set())
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Shared])
+def test_only_the_input_of_a_refused_result_becomes_a_dead_letter(
+    url, client, topic, monkeypatch, kind
+):
+    app, policy = App(), DeadLetterPolicy(1)
+    app.function(
+        topic,
+        "s",
+        output=f"{topic}-out",
+        consumer_type=kind,
+        dead_letter_policy=policy,
+    )(lambda message: message.data)
+    send(client, topic, 300)
+    fail_sends(monkeypatch, {b"7": [InvalidArgument("refused")] * 50})
+
+    drain(app, url, (topic, "s"))
+
+    assert numbers(client, f"{topic}-s-dead") == {0: [7]}
+    assert sorted(numbers(client, f"{topic}-out")[0]) == [x for x in range(300) if x != 7]
