@@ -66,7 +66,7 @@ zookeeper: $(installed) ## Download the ZooKeeper that tests run into .cache
 .venv/generator: proto/requirements.txt | $(installed)
 	@rm -rf $@
 	@$(python) -m pip install --quiet --disable-pip-version-check --no-deps --only-binary :all: --target $@ --requirement $< \
-		|| echo "protobuf code cannot be generated or checked here; its generator is built for Python 3.11 to 3.13" >&2
+		|| echo "protobuf code cannot be generated or checked here; its generator is built for Python 3.14" >&2
 
 test: $(installed) ## Run what every change must pass: style, types, architecture, tests
 	@$(MAKE) --no-print-directory --jobs 2 types .venv/.tests-compiled bytecode zookeeper .cache/axe.js .venv/generator lint

@@ -8,7 +8,7 @@ import sys
 import time
 from collections.abc import Coroutine, Mapping
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import uvloop
 
@@ -32,7 +32,6 @@ KILLED_RUN_S: Final = 10.0
 STANDALONE_LIMIT_S: Final = 30.0
 
 _numbers = itertools.count(1)
-T = TypeVar("T")
 
 
 def next_number() -> int:
@@ -129,7 +128,7 @@ async def _read(url: str, topic: str, count: int) -> Figures:
     return {"read_per_s": round(read / elapsed_s), "mb_per_s": round(read_bytes / elapsed_s / 1e6)}
 
 
-def in_loop(work: Coroutine[Any, Any, T]) -> T:
+def in_loop[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine on a new uvloop event loop."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(work)

@@ -134,9 +134,12 @@ async def repair_cookie(disk: Disk, bookies: BookieRepository, bookie_id: Bookie
     try:
         local = disk.read(COOKIE_NAME)
         known, _ = await bookies.get_cookie(bookie_id)
-    except (FileNotFoundError, NotFound):
+    except FileNotFoundError, NotFound:
         return
-    if len(local) == len(known) and 0 < sum(map(ne, local, known)) <= _MAX_DAMAGED_BYTES:
+    if (
+        len(local) == len(known)
+        and 0 < sum(map(ne, local, known, strict=False)) <= _MAX_DAMAGED_BYTES
+    ):
         _log.error("%s is damaged; restoring it from the metadata", COOKIE_NAME)
         await disk.replace(COOKIE_NAME, known)
 

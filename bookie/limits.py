@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from bookie.memory import MemoryShares
 from magnetar.setting import setting
@@ -139,7 +139,7 @@ class BookieLimits:
         longest = max(total_bytes // _MIN_FILES_PER_DISK, _MIN_FILE_BYTES)
         shares = MemoryShares.of(self.memory_budget_bytes)
         defaults = BookieLimits()
-        lowered = {
+        lowered: dict[str, Any] = {
             name: min(getattr(self, name), share)
             for name, share in (
                 ("max_pending_bytes", shares.pending_bytes),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 from bookie.log_record import PENDING, LogItem, LogRecord
 from bookie.record import RECORD_HEADER_BYTES, RecordHeader
@@ -13,7 +13,7 @@ from magnetar.runtime.network import Buffer
 if TYPE_CHECKING:
     from bookie.ledger_table import Ledger
 
-BatchedRecord: TypeAlias = tuple["RecordBatch", "Ledger", EntryId, EntryId, EntryId, int, int]
+type BatchedRecord = tuple["RecordBatch", "Ledger", EntryId, EntryId, EntryId, int, int]
 """A record's batch, ledger, first and last entry, LAC, offset in the batch, and body length.
 
 Each add needs one, and a plain tuple is created five times as fast as an instance of a class.

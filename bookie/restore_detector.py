@@ -16,6 +16,7 @@ last mark therefore goes unnoticed.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections import deque
 from dataclasses import replace
@@ -24,7 +25,6 @@ from typing import Final
 from bookie.checksummed import verified, with_checksum
 from bookie.record import LOG_START, FileId, LogPosition
 from bookie.storage import BookieStorage
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionLoss, InvalidFrame, MetadataError, StorageError
 from magnetar.ids import BookieId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -171,7 +171,7 @@ class RestoreDetector:
     async def report_final(self) -> None:
         """Write the log's final position to the metadata store, after the log was closed."""
         try:
-            async with timeout_after(_FINAL_REPORT_TIMEOUT_S):
+            async with asyncio.timeout(_FINAL_REPORT_TIMEOUT_S):
                 await self.report()
                 await self._save()
         except (MetadataError, TimeoutError) as error:

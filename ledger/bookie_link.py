@@ -49,7 +49,6 @@ from ledger.wire import (
     decode_read_reply,
     peek,
 )
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError, NotSupported
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
@@ -320,7 +319,7 @@ class BookieLink:
             return
         self._link = link
         link.send(handshake.hello())
-        async with timeout_after(timeout_s):
+        async with asyncio.timeout(timeout_s):
             await opened
         if connection == self._connection:  # it may have been lost in the same turn of the loop
             self._ready()

@@ -45,7 +45,6 @@ from ledger.position import BEFORE_FIRST, Position
 from ledger.quorum import Quorums
 from ledger.stripe_sizer import StripeSizer
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after, timeout_at
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionLoss,
@@ -607,7 +606,7 @@ class LedgerChain:
             if self._close_wanted:
                 next_check_s = min(next_check_s, self._close_deadline_s)
             with contextlib.suppress(TimeoutError):
-                async with timeout_at(next_check_s):
+                async with asyncio.timeout_at(next_check_s):
                     await self._wake.wait()
 
     async def _open_ledger(self) -> None:
@@ -714,7 +713,7 @@ class LedgerChain:
                 if self._ended and isinstance(error, NotEnoughBookies):
                     await self._record_ends()
                 try:
-                    async with timeout_after(limits.bookies_retry_s):
+                    async with asyncio.timeout(limits.bookies_retry_s):
                         await self._wake.wait()
                 except TimeoutError:
                     continue
@@ -769,7 +768,7 @@ class LedgerChain:
             self._wake.clear()
             deadline_s = self._close_deadline_s if self._close_wanted else None
             with contextlib.suppress(TimeoutError):
-                async with timeout_at(deadline_s):
+                async with asyncio.timeout_at(deadline_s):
                     await self._wake.wait()
         return True
 

@@ -105,7 +105,7 @@ class ReadHandle:
             raise self._beyond_end(first_entry)
         try:
             return await self._read(first_entry, max_entries, max_bytes)
-        except (EntryUnknown, EntryNotFound):
+        except EntryUnknown, EntryNotFound:
             # Re-replication may have moved the entries since the metadata was read.
             if not await self._refreshed():
                 raise

@@ -6,7 +6,6 @@ import asyncio
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from ledger.add_frames import AddList, OnStatuses
 from ledger.bookie_link import BookieLink
@@ -27,8 +26,6 @@ from magnetar.runtime.network import Address, Network
 from metadata.cluster import ClusterKeys
 
 __all__ = ["BookieClientLimits", "FramedBookieClient"]
-
-T = TypeVar("T")
 
 
 class FramedBookieClient:
@@ -163,7 +160,7 @@ class FramedBookieClient:
             self._schedule_sweep()
 
 
-def _settle(future: asyncio.Future[T], result: T) -> None:
+def _settle[T](future: asyncio.Future[T], result: T) -> None:
     if not future.done():
         future.set_result(result)
 

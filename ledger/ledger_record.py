@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from ledger.limits import LedgerLimits
 from magnetar.errors import BadVersion, ConnectionLoss
@@ -13,8 +12,6 @@ from magnetar.runtime.clock import Clock
 from metadata.ledgers import LedgerMetadata, LedgerRepository
 from metadata.store import QuotaExceeded
 from serverlib.retries import retried
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,9 +56,9 @@ class LedgerRecords:
         except BadVersion:
             return Conflict(*await self.read(metadata.ledger_id))
 
-    async def _retried(
-        self, call: Callable[[], Awaitable[_Result]], *errors: type[Exception]
-    ) -> _Result:
+    async def _retried[Result](
+        self, call: Callable[[], Awaitable[Result]], *errors: type[Exception]
+    ) -> Result:
         return await retried(
             call,
             lambda error: isinstance(error, errors),

@@ -14,8 +14,6 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
-
 CONCURRENT_LOADS: Final = 128
 """With more, all loads of a mass takeover would finish late, and their requests would time out."""
 CONCURRENT_LARGE_LOADS: Final = 2
@@ -43,7 +41,7 @@ class LoadAdmission:
     async def admitted(self) -> AsyncIterator[None]:
         """Run the block as a load. Raises TimeoutError after `timeout_s` without progress."""
         await self._permits.acquire()
-        async with timeout_after(None) as timeout:
+        async with asyncio.timeout(None) as timeout:
             load = Load(self, self._permits, timeout)
             _current.set(load)
             try:

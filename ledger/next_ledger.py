@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from ledger.driver import CreatedLedger, LedgerStore
 from ledger.quorum import Quorums
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from metadata.restorations import RECENT_IDS_S
 
@@ -74,7 +73,7 @@ class NextLedger:
         finally:
             self._has_tried.set()
         with suppress(TimeoutError):
-            async with timeout_after(KEPT_S):
+            async with asyncio.timeout(KEPT_S):
                 await self._is_decided.wait()
         unused, self._created = self._created, None
         if unused is not None:

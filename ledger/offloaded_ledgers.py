@@ -82,7 +82,7 @@ class OffloadedLedgers:
         try:
             index = await source.verify(info.offload.size_bytes, self._store.throttle.spend)
             check_matches(index, info)
-        except (ObjectDamaged, ObjectNotFound):
+        except ObjectDamaged, ObjectNotFound:
             ledger = await self._ledgers.open(info.ledger_id)
             async for bodies in entries_of(ledger, EntryId(0), info.entries):
                 await self._store.throttle.spend(sum(map(len, bodies)))

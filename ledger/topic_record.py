@@ -190,7 +190,7 @@ class OwnedTopic:
         while self._fenced is None:
             try:
                 return await self._topics.scheduled.mark(self.record.name, ledger_id)
-            except (ConnectionLoss, QuotaExceeded):
+            except ConnectionLoss, QuotaExceeded:
                 await self._clock.sleep(backoff.next_s())
             except (AlreadyClosed, SessionExpired) as error:
                 self.fence(str(error))

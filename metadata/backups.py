@@ -98,7 +98,7 @@ def _progress(part: Any) -> BackupProgress | None:
     }
     if values["state"] not in [*BackupState]:
         raise reader.malformed("state")
-    return BackupProgress(**values | {"state": BackupState(values["state"])})
+    return BackupProgress(**{**values, "state": BackupState(values["state"])})
 
 
 def _interrupted(record: BackupsRecord) -> BackupsRecord:

@@ -5,15 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final
 
 BATCH_SIZE: Final = 32
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
-
-async def in_batches(
+async def in_batches[Item, Result](
     call: Callable[[Item], Awaitable[Result]], items: Iterable[Item]
 ) -> AsyncIterator[tuple[Item, Result]]:
     """Yield each item with the result of its call, in order.

@@ -122,7 +122,7 @@ class BookieMarks:
             if decode_mark(record.value) != mark:
                 return False
             await put_settled(self._store, self._path, record.value, record.version)
-        except (AlreadyExists, BadVersion, NotFound):
+        except AlreadyExists, BadVersion, NotFound:
             return False
         return True
 

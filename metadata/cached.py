@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.errors import NotFound, NotSupported
@@ -28,8 +28,6 @@ MAX_BYTES: Final = 128 << 20
 because scans read all nodes in turn.
 """
 READS_AT_ONCE: Final = 64
-
-_Value = TypeVar("_Value")
 
 
 @dataclass(eq=False, slots=True)
@@ -85,7 +83,7 @@ class CachedStore:
         self._callbacks.append(callback)
         return partial(self._callbacks.remove, callback)
 
-    async def decoded(self, path: str, decode: Callable[[bytes], _Value]) -> _Value:
+    async def decoded[Value](self, path: str, decode: Callable[[bytes], Value]) -> Value:
         """Return a node's decoded value, which is cached too. Raises NotFound."""
         record = await self.get(path)
         node = self._nodes.get(path)
@@ -93,7 +91,7 @@ class CachedStore:
             return decode(record.value)
         if node.decoded is None or node.decoded[0] is not decode:
             node.decoded = decode, decode(record.value)
-        return cast("_Value", node.decoded[1])
+        return cast("Value", node.decoded[1])
 
     def stop(self) -> None:
         """Cancel all watches. Later reads go to the real store."""
@@ -107,7 +105,7 @@ class CachedStore:
             return node.children
         return await self._load(path, self._read_children)
 
-    async def _load(self, path: str, read: Callable[[_Node], Awaitable[_Value]]) -> _Value:
+    async def _load[Value](self, path: str, read: Callable[[_Node], Awaitable[Value]]) -> Value:
         parent, _, name = path.rpartition("/")
         parent = parent or "/"
         asks_parent = name and (parent in self._nodes or not self._is_full())
@@ -121,14 +119,14 @@ class CachedStore:
             node = self._nodes[path] = _Node(path)
         try:
             call = partial(self._watch_and_read, node, read)
-            return cast("_Value", await self._calls.join((node, read), call))
+            return cast("Value", await self._calls.join((node, read), call))
         except BaseException:
             self._drop(node)
             raise
 
-    async def _watch_and_read(
-        self, node: _Node, read: Callable[[_Node], Awaitable[_Value]]
-    ) -> _Value:
+    async def _watch_and_read[Value](
+        self, node: _Node, read: Callable[[_Node], Awaitable[Value]]
+    ) -> Value:
         async with self._reading:
             if not node.is_watched and self._is_current(node):
                 if node.cancel is None:  # its value and its children may be read at the same time

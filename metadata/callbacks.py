@@ -7,16 +7,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Generic, ParamSpec
 
 from metadata.store import Cancel, KnownVersion
-
-P = ParamSpec("P")
 
 _log = logging.getLogger(__name__)
 
 
-class Callbacks(Generic[P]):
+class Callbacks[**P]:
     """A registry of callbacks of one signature."""
 
     def __init__(self) -> None:

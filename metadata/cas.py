@@ -77,7 +77,7 @@ async def delete_settled(
         except ConnectionLoss:
             lost = True
             await asyncio.sleep(RETRY_DELAY_S * attempt)
-        except (BadVersion, NotFound):
+        except BadVersion, NotFound:
             # An applied deletion has given the guard another version.
             if not lost or not await _is_gone(store, path):
                 raise

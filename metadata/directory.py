@@ -12,14 +12,13 @@ import contextlib
 import logging
 from collections.abc import Callable
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from magnetar.errors import AlreadyClosed, MagnetarError
 from metadata.callbacks import Callbacks
 from metadata.registration import Registrations
 from metadata.store import Cancel
 
-T = TypeVar("T")
 RETRY_DELAY_S: Final = 0.2
 _LIST: Final = ""
 """Stands for the folder's list among the names of changed registrations."""
@@ -27,7 +26,7 @@ _LIST: Final = ""
 _log = logging.getLogger(__name__)
 
 
-class Directory(Generic[T]):
+class Directory[T]:
     """A cache of the decoded registrations in one folder, kept current from `start` to `stop`."""
 
     def __init__(

@@ -13,7 +13,6 @@ from typing import Final
 from cachetools import FIFOCache
 
 from magnetar.admin.event_values import ClusterEvent
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import AlreadyExists, BadVersion, InvalidFrame, MagnetarError, NotFound
 from magnetar.escapes import escaped
 from magnetar.links.backoff import Backoff
@@ -132,7 +131,7 @@ class EventRecorder:
         """Try briefly to write what is left, after `run` was cancelled."""
         if self._unwritten and self._store.state is SessionState.CONNECTED:
             with suppress(TimeoutError):
-                async with timeout_after(STOP_TIMEOUT_S):
+                async with asyncio.timeout(STOP_TIMEOUT_S):
                     await self.write()
 
     async def write(self) -> bool:

@@ -303,7 +303,7 @@ class LedgerRepository:
             taken = _decode_next(record.value)
             try:
                 await self.store.put(paths.NEXT_LEDGER, _encode_next(taken + count), record.version)
-            except (BadVersion, ConnectionLoss):
+            except BadVersion, ConnectionLoss:
                 continue
             return LedgerId(taken)
         raise ConnectionLoss("no ledger id could be allocated; the metadata service is overloaded")
@@ -328,7 +328,7 @@ class LedgerRepository:
                 await self.store.put(paths.NEXT_LEDGER, _encode_next(ledger_id), record.version)
             except NotFound:
                 await self._begin_allocation()
-            except (BadVersion, ConnectionLoss):
+            except BadVersion, ConnectionLoss:
                 continue
         raise ConnectionLoss(
             "cannot advance the next ledger id; the metadata service is overloaded"
@@ -337,7 +337,7 @@ class LedgerRepository:
     async def _begin_allocation(self) -> None:
         try:
             await self.store.create(paths.NEXT_LEDGER, _encode_next(0))
-        except (AlreadyExists, ConnectionLoss):
+        except AlreadyExists, ConnectionLoss:
             return
 
     async def create(self, metadata: LedgerMetadata) -> int:

@@ -273,7 +273,7 @@ class PartitionedTopicRepository:
                 version = (await self._store.get(path)).version
                 await put_settled(self._store, path, INDEX_ENTRY, version)
                 return
-            except (NotFound, BadVersion):
+            except NotFound, BadVersion:
                 continue
         raise BadVersion(f"too many concurrent creations and deletions of {name}; try again")
 
@@ -283,5 +283,5 @@ class PartitionedTopicRepository:
             version = (await self._store.get(path)).version
             if await self._seen(name) is None:
                 await delete_settled(self._store, path, version)
-        except (NotFound, BadVersion):
+        except NotFound, BadVersion:
             return  # another process deletes it, or creates the topic again

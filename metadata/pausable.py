@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.errors import AlreadyExists, BadVersion, NotEmpty, NotFound
 from metadata import paths
@@ -13,8 +13,6 @@ from metadata.store import Cancel, Guard, KnownVersion, MetadataStore, Record, S
 
 MAX_CHANGES: Final = 50_000
 """With more changed nodes than this, tracking ends."""
-
-_Result = TypeVar("_Result")
 
 
 class PausableStore:
@@ -55,7 +53,7 @@ class PausableStore:
     def resume(self) -> None:
         self._resumed.set()
 
-    async def _write(self, path: str, write: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def _write[Result](self, path: str, write: Callable[[], Awaitable[Result]]) -> Result:
         if not paths.is_backed_up(path):
             return await write()
         while not self._resumed.is_set():
@@ -67,7 +65,7 @@ class PausableStore:
             result = await write()
             is_open = False
             return result
-        except (AlreadyExists, BadVersion, NotEmpty, NotFound):
+        except AlreadyExists, BadVersion, NotEmpty, NotFound:
             is_open = False
             raise
         finally:

@@ -9,25 +9,23 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from metadata.store import Cancel, MetadataStore, child_names
 
 MAX_NODES: Final = 16_384
 """Above this number, the node that was added first is evicted."""
 
-Value = TypeVar("Value")
-
 
 @dataclass(slots=True)
-class _Node(Generic[Value]):
+class _Node[Value]:
     value: Value
     cancel: Cancel | None = None
     events: int = 0
     is_current: bool = False
 
 
-class PolledNodes(Generic[Value]):
+class PolledNodes[Value]:
     """Returns what `read` returns for a path. The result lags by the delay of a watch."""
 
     def __init__(self, store: MetadataStore, read: Callable[[str], Awaitable[Value]]) -> None:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from magnetar.errors import InvalidFrame, NotSupported
 
-Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
+type Json = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 
 FORMAT_VERSION: Final = 1
 

@@ -61,7 +61,7 @@ class Registrations:
                 await self._store.put(path, value, record.version)
                 return True
             await self._store.delete(path, record.version)
-        except (NotFound, BadVersion, ConnectionLoss):
+        except NotFound, BadVersion, ConnectionLoss:
             return False
         return False
 

@@ -159,7 +159,7 @@ class Restorations:
                     await put_settled(self._store, paths.RESTORATIONS, encoded, version)
                 else:
                     await create_settled(self._store, paths.RESTORATIONS, encoded)
-            except (AlreadyExists, BadVersion, NotFound):
+            except AlreadyExists, BadVersion, NotFound:
                 continue  # another bookie noticed too
             # The counter moves last: a crash before this line leaves it too low, so the restore is
             # detected again.

@@ -64,7 +64,7 @@ class TopicGenerations:
             return
         try:
             await put_settled(self._store, path, GENERATION, version)
-        except (BadVersion, NotFound):
+        except BadVersion, NotFound:
             return  # as above
 
     def watch(self, tenant: str, namespace: str, callback: Callable[[], None]) -> Cancel:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import AsyncIterator, Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from magnetar.runtime.clock import Clock, yield_to_loop
 from serverlib.in_turns import ITEMS_PER_TURN
@@ -33,8 +33,6 @@ TURN_CPU_S: Final = 0.02
 """A job uses this much before it waits, so that one with small steps gets its part too."""
 CHECK_INTERVAL_S: Final = 0.25
 MIN_WAIT_S: Final = 0.01
-
-_Item = TypeVar("_Item")
 
 
 class _Activity:
@@ -153,7 +151,7 @@ class Job:
         await self._scheduler.spend(cost_s, self._is_urgent, waits=ends_turn)
         self._resumed_cpu_s = self._scheduler.cpu_s()
 
-    async def each(self, items: Iterable[_Item]) -> AsyncIterator[_Item]:
+    async def each[Item](self, items: Iterable[Item]) -> AsyncIterator[Item]:
         """Yield items that need no I/O, in steps of many. They must not change."""
         for number, item in enumerate(items, 1):
             yield item

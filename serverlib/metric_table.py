@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
-from typing import Final, TypeVar
+from typing import Final
 
 from prometheus_client.core import Metric
 
@@ -16,7 +16,6 @@ PAUSE: Final = Metric("pause", "", "unknown")
 ITEMS_PER_PAUSE: Final = 100
 
 _TOTAL: Final = "_total"
-_Item = TypeVar("_Item")
 
 Value = float | Histogram | Mapping[str, float] | Mapping[tuple[str, ...], float | Histogram]
 """The value of a metric. For a metric with labels, it is a mapping keyed by the label values."""
@@ -65,7 +64,7 @@ class MetricTable:
                 yield family
 
 
-def slices(items: Sequence[_Item], size: int = ITEMS_PER_PAUSE) -> Iterator[Sequence[_Item]]:
+def slices[Item](items: Sequence[Item], size: int = ITEMS_PER_PAUSE) -> Iterator[Sequence[Item]]:
     """Yield the items in slices to handle between two pauses. No items give one empty slice."""
     for start in range(0, len(items) or 1, size):
         yield items[start : start + size]

@@ -5,16 +5,13 @@ from __future__ import annotations
 import math
 from collections.abc import Awaitable, Callable
 from functools import cache
-from typing import TypeVar
 
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, wait_exponential
 
 from magnetar.runtime.clock import Clock
 
-Result = TypeVar("Result")
 
-
-async def retried(
+async def retried[Result](
     call: Callable[[], Awaitable[Result]],
     should_retry: Callable[[BaseException], bool],
     clock: Clock,

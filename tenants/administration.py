@@ -14,7 +14,7 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from magnetar.admin.values import NamespaceInfo, TenantInfo
@@ -71,7 +71,6 @@ MAX_SHOWN: Final = 3
 MAX_CONFLICTS: Final = 50
 """Number of attempts at a change that keeps conflicting with other processes."""
 
-Result = TypeVar("Result")
 Check = Callable[[Mapping[str, Any]], None]
 """A function that validates a policy change. It receives the policies as stored before the change,
 and raises an exception to reject the change.
@@ -483,7 +482,7 @@ class TenantAdministration:
         written = await change_in_order(self._store, lambda: attempt(True), shown)
         try:
             await create()
-        except (ResourceExists, ResourceNotFound, InvalidArgument):
+        except ResourceExists, ResourceNotFound, InvalidArgument:
             if written is not None:
                 await self._restore_topic(name, *written)
             raise
@@ -649,7 +648,7 @@ def _changed(
     return with_message_size_split(kept) if MESSAGE_SIZE in changes else kept
 
 
-async def change_in_order(
+async def change_in_order[Result](
     store: MetadataStore, attempt: Callable[[], Awaitable[Result]], record: str
 ) -> Result:
     """Call `attempt`, a read-modify-write of a metadata record, and retry on conflicts.
@@ -661,7 +660,9 @@ async def change_in_order(
         return await retry_on_conflict(attempt, record)
 
 
-async def retry_on_conflict(attempt: Callable[[], Awaitable[Result]], record: str) -> Result:
+async def retry_on_conflict[Result](
+    attempt: Callable[[], Awaitable[Result]], record: str
+) -> Result:
     """Call `attempt`, a read-modify-write of a metadata record, until no other writer conflicts
     with it.
 

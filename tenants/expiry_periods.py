@@ -6,7 +6,7 @@ The time is stored with the policies, so that it also holds for topics that are 
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.errors import NotFound
 from metadata.tenants import NamespaceRecord, PoliciesRecord, PolicyRepository
@@ -15,10 +15,8 @@ from tenants.policies import EXPIRY_SUSPENDED
 SUBSCRIPTION_EXPIRY: Final = "subscription_expiry_ms"
 TOPIC_EXPIRY: Final = "delete_inactive_topics"
 
-Record = TypeVar("Record", NamespaceRecord, PoliciesRecord)
 
-
-def with_policies(
+def with_policies[Record: (NamespaceRecord, PoliciesRecord)](
     record: Record, policies: dict[str, Any], *, inherited: dict[str, Any], now_ms: int
 ) -> Record:
     """Return the record with new policies. `inherited` has those of the wider levels."""

@@ -31,7 +31,7 @@ def passwords_of(hashed: str) -> tuple[Password, ...]:
     damaged = InvalidArgument("the exported password hash is damaged; export the user again")
     try:
         passwords = decode_user(b64decode(hashed.removeprefix(PREFIX), validate=True)).passwords
-    except (ValueError, InvalidFrame, NotSupported):
+    except ValueError, InvalidFrame, NotSupported:
         raise damaged from None
     if len(hashed) > MAX_CHARACTERS or len(passwords) > 2 or not all(map(_is_whole, passwords)):
         raise damaged

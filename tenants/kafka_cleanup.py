@@ -27,7 +27,7 @@ def stored_configs(stored: str) -> dict[str, str]:
     """Return the configs in a value of `kafka_configs`, which an operator may have edited."""
     try:
         found = json.loads(stored)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     items = found.items() if isinstance(found, dict) else ()
     return {name: text for name, text in items if isinstance(text, str)}
@@ -42,7 +42,7 @@ def stored_number(configs: Mapping[str, str], name: str, default: int) -> int:
 def _dirty_percent(text: str) -> int:
     try:
         return min(max(math.ceil(round(100 * float(text), 6)), 1), 100)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return 50
 
 

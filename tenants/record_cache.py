@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from metadata.store import Cancel
 
@@ -21,12 +21,11 @@ EXPIRY_PER_RECORD_S: Final = 0.005
 """An expiry makes the users of a cache check all their records, so a large cache waits longer."""
 EXPIRED_AT_ONCE: Final = 1_000
 
-Value = TypeVar("Value")
 Watch = Callable[[Callable[[], None]], Cancel]
 
 
 @dataclass(slots=True, eq=False)
-class _Entry(Generic[Value]):
+class _Entry[Value]:
     """A cached value and its watch."""
 
     cancel: Cancel | None = None
@@ -42,7 +41,7 @@ class _Entry(Generic[Value]):
     """
 
 
-class RecordCache(Generic[Value]):
+class RecordCache[Value]:
     """A cache of up to `max_size` metadata records. When full, it evicts the least recently used
     record.
     """

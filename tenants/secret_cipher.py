@@ -56,7 +56,7 @@ class SecretCipher:
         nonce, rest = key.encrypted_secret[:NONCE_BYTES], key.encrypted_secret[NONCE_BYTES:]
         try:
             return cipher.decrypt(nonce, rest, _identity(user, key))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise NotSupported(
                 f"{problem}: its record was altered; delete the access key, and create it again"
             ) from None

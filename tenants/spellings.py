@@ -9,7 +9,7 @@ from __future__ import annotations
 import unicodedata
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission
@@ -23,7 +23,6 @@ from tenants.roles import is_user_name, split_role, tenant_role
 
 USER: Final = "User:"
 
-Entry = TypeVar("Entry", str, Grant, Acl, PatternPermission)
 """A stored permission. A text is the role of a tenant's administrator."""
 
 
@@ -47,7 +46,7 @@ def plain_name(tenant: str, name: str) -> str:
     return plain if home == tenant else role
 
 
-def holder_of(entry: Entry) -> str:
+def holder_of[Entry: (str, Grant, Acl, PatternPermission)](entry: Entry) -> str:
     """Return the name of the user, role or group in a permission."""
     if isinstance(entry, str):
         return entry
@@ -56,7 +55,7 @@ def holder_of(entry: Entry) -> str:
     return entry.role
 
 
-def with_holder(entry: Entry, role: str) -> Entry:
+def with_holder[Entry: (str, Grant, Acl, PatternPermission)](entry: Entry, role: str) -> Entry:
     if holder_of(entry) == role:
         return entry
     if isinstance(entry, str):
@@ -74,7 +73,7 @@ def queue_topic_spelling(topic: str) -> str:
     return f"{namespace}/{topic_spelling(local)}"
 
 
-def on_queue_topic(entry: Entry) -> Entry:
+def on_queue_topic[Entry: (str, Grant, Acl, PatternPermission)](entry: Entry) -> Entry:
     """Return a permission with the name of a queue replaced by that of its topic."""
     if isinstance(entry, Grant):
         topic = queue_topic_spelling(entry.topic)
@@ -85,7 +84,9 @@ def on_queue_topic(entry: Entry) -> Entry:
     return entry
 
 
-def with_copies(tenant: str, entries: Iterable[Entry]) -> list[Entry]:
+def with_copies[Entry: (str, Grant, Acl, PatternPermission)](
+    tenant: str, entries: Iterable[Entry]
+) -> list[Entry]:
     """Return what is stored for these permissions. Each is followed by its copies."""
     found: list[Entry] = []
     for entry in entries:
@@ -95,7 +96,9 @@ def with_copies(tenant: str, entries: Iterable[Entry]) -> list[Entry]:
     return list(dict.fromkeys(found))
 
 
-def without_copies(tenant: str, entries: Iterable[Entry]) -> list[Entry]:
+def without_copies[Entry: (str, Grant, Acl, PatternPermission)](
+    tenant: str, entries: Iterable[Entry]
+) -> list[Entry]:
     """Return stored permissions as they were given."""
     stored = list(entries)
     copies = {copy for entry in stored for copy in with_copies(tenant, [entry])[1:]}
@@ -181,7 +184,7 @@ async def is_name_taken(users: UserRepository, tenant: str, name: str) -> bool:
         return False
     try:
         return are_separate((await users.get(tenant, name))[0], (await users.get("", name))[0])
-    except (NotFound, InvalidFrame):
+    except NotFound, InvalidFrame:
         return True
 
 

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import Acl, PatternPermission
@@ -24,14 +24,12 @@ from tenants.administration import change_in_order
 from tenants.pattern_permissions import KINDS
 from tenants.permissions import ACTIONS
 from tenants.roles import tenant_role
-from tenants.spellings import Entry, holder_of, role_spelling, user_exists, with_holder
+from tenants.spellings import holder_of, role_spelling, user_exists, with_holder
 
 READS_AT_ONCE: Final = 64
 
-_Result = TypeVar("_Result")
 
-
-def is_right(entry: Entry) -> bool:
+def is_right[Entry: (str, Grant, Acl, PatternPermission)](entry: Entry) -> bool:
     return not isinstance(entry, Acl) or entry.permission == "allow"
 
 
@@ -44,7 +42,9 @@ class _Change:
     source: str = ""
     heir: str = ""
 
-    def of(self, entries: tuple[Entry, ...], place: str) -> tuple[Entry, ...]:
+    def of[Entry: (str, Grant, Acl, PatternPermission)](
+        self, entries: tuple[Entry, ...], place: str
+    ) -> tuple[Entry, ...]:
         kept: list[Entry] = []
         given: list[Entry] = []
         for entry in entries:
@@ -183,7 +183,7 @@ class UserRights:
                 await change_in_order(self._store, attempt, what)
 
 
-def _is_same_target(one: Entry, other: Entry) -> bool:
+def _is_same_target[Entry: (str, Grant, Acl, PatternPermission)](one: Entry, other: Entry) -> bool:
     """Return whether a record can have only one of two entries."""
     if isinstance(one, Grant):
         return (one.role, one.topic) == (other.role, other.topic)
@@ -192,7 +192,7 @@ def _is_same_target(one: Entry, other: Entry) -> bool:
     return one == other
 
 
-def _united(one: Entry, other: Entry) -> Entry | None:
+def _united[Entry: (str, Grant, Acl, PatternPermission)](one: Entry, other: Entry) -> Entry | None:
     """Return the entry that allows exactly what two on the same target allow, if there is one."""
     if isinstance(one, Grant):
         prefixes = sorted(x.subscription_prefix for x in (one, other) if "consume" in x.actions)
@@ -208,8 +208,10 @@ def _united(one: Entry, other: Entry) -> Entry | None:
     return one
 
 
-async def _each(read: Callable[[str], Awaitable[_Result]], names: Sequence[str]) -> list[_Result]:
-    found: list[_Result] = []
+async def _each[Result](
+    read: Callable[[str], Awaitable[Result]], names: Sequence[str]
+) -> list[Result]:
+    found: list[Result] = []
     for start in range(0, len(names), READS_AT_ONCE):
         found += await asyncio.gather(*map(read, names[start : start + READS_AT_ONCE]))
     return found

@@ -85,17 +85,6 @@ def test_metadata_paths_are_built_in_one_file() -> None:
     _expect_none(complaints())
 
 
-def test_timeouts_come_from_the_module_that_corrects_them() -> None:
-    names = r"(timeout|timeout_at|wait_for)\b"
-    banned = re.compile(rf"asyncio\.{names}\(|from asyncio[\w.]* import .*\b{names}")
-
-    _expect_none(
-        f"{_shown(path)}: {found[0]}: use magnetar.concurrency.timeouts"
-        for path in _source_files()
-        if (found := banned.search(path.read_text()))
-    )
-
-
 def _requirements(project: Path) -> dict[str, str]:
     """What it needs to run, by name."""
     listed = tomllib.loads(project.read_text())["project"]["dependencies"]

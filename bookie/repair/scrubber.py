@@ -138,7 +138,7 @@ class Scrubber:
             content = verified(self._storage.disk.read(POSITION_NAME))
             number = RecordReader("scrub position", content).number
             return _Position(number("started_ms"), number("next_ledger"), number("next_file", 0))
-        except (OSError, InvalidFrame, NotSupported):
+        except OSError, InvalidFrame, NotSupported:
             return _Position(self._clock.wall_ms(), 0)
 
     async def _save(self) -> None:

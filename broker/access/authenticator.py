@@ -17,7 +17,6 @@ from broker.access.providers.stored_users import StoredUsersProvider
 from broker.access.wrong_passwords import WrongPasswords
 from broker.settings import AuthenticationLimits
 from magnetar.concurrency.shielded import shielded
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, MagnetarError, Unauthorized
 from magnetar.identity import Credentials, Identity, Provider, check_token_size
 from magnetar.runtime.clock import Clock
@@ -144,7 +143,7 @@ class Authenticator:
             )
         self._pending[name] += 1
         try:
-            async with timeout_after(limits.timeout_s):
+            async with asyncio.timeout(limits.timeout_s):
                 if isinstance(provider, PasswordProvider):
                     identity = await provider.identify(credentials, peer)
                 else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from contextlib import suppress
 from functools import partial
@@ -15,7 +16,6 @@ from broker.api.requests import Principal
 from broker.settings import AuthenticationLimits
 from magnetar.authorization import AccessRequest, Action, AuthorizationProvider
 from magnetar.concurrency.shared_calls import SharedCalls
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.clock import Clock
 
@@ -68,7 +68,7 @@ class Authorizer:
             )
         self._pending += 1
         try:
-            async with timeout_after(limits.timeout_s):
+            async with asyncio.timeout(limits.timeout_s):
                 decision = await self._provider.authorize(request)
             if not isinstance(decision, bool | None):
                 raise TypeError("an authorization provider must return True, False or None")

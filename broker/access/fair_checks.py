@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from ipaddress import IPv6Address
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.api.requests import Principal
 from magnetar.errors import ConnectionFailed
@@ -16,9 +16,6 @@ from tenants.users import UserCache
 
 MAX_SHARES: Final = 4
 """How many times its share a tenant may have pending, because new sources are still admitted."""
-
-Key = TypeVar("Key")
-Result = TypeVar("Result")
 
 
 async def tenant_of(users: UserCache, tenant: str) -> str:
@@ -37,7 +34,7 @@ def _address_of(peer: str) -> str:
 
 
 @contextmanager
-def _counted(counts: Counter[Key], key: Key) -> Iterator[None]:
+def _counted[Key](counts: Counter[Key], key: Key) -> Iterator[None]:
     counts[key] += 1
     try:
         yield
@@ -104,7 +101,7 @@ class FairChecks:
             if not counts:
                 del self._pending[tenant]
 
-    async def run(self, tenant: str, work: Callable[[], Result], source: Source) -> Result:
+    async def run[Result](self, tenant: str, work: Callable[[], Result], source: Source) -> Result:
         """Call `work` in a thread when it is the turn of the tenant and the source."""
         turn = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(tenant, {}).setdefault(source, deque()).append(turn)

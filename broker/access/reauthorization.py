@@ -7,7 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from broker.access.control import AccessControl
 from broker.access.rules import Resource
@@ -23,7 +23,6 @@ FORGET_BATCH_SIZE: Final = 5_000
 MAX_CONCURRENT_CHECKS: Final = 8
 """Limits concurrent rechecks of credentials, so that providers have capacity for new clients."""
 
-Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 
@@ -99,7 +98,7 @@ class Reauthorizer:
                 principal.login.on_end.append(session.end)
                 principal.login.on_renewed = self._note_end
 
-    async def during(
+    async def during[Result](
         self,
         principal: Principal,
         operation: str,

@@ -141,7 +141,7 @@ def claim_of(credentials: Credentials | None, tenant: str) -> tuple[str, str]:
         return claim_of_name(credentials.username, tenant)
     try:
         name = json.loads(urlsafe_b64decode(credentials.token.split(".")[1] + "=="))["sub"]
-    except (LookupError, TypeError, ValueError, RecursionError):
+    except LookupError, TypeError, ValueError, RecursionError:
         return tenant, ""
     return (split_role(name)[0] or tenant, name) if isinstance(name, str) else (tenant, "")
 

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict
-from typing import Generic, TypeVar
-
-Item = TypeVar("Item")
 
 
-class Shares(Generic[Item]):
+class Shares[Item]:
     """The items of each holder, in the order in which they were added."""
 
     def __init__(self) -> None:

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import TypeVar
 
 from magnetar.errors import MagnetarError
-
-Code = TypeVar("Code", bound=IntEnum)
 
 
 class Refusal(MagnetarError):
@@ -21,6 +18,6 @@ class Refusal(MagnetarError):
         self._code = code
 
 
-def own_code(error: Exception, codes: type[Code]) -> Code | None:
+def own_code[Code: IntEnum](error: Exception, codes: type[Code]) -> Code | None:
     """Return the code of a `Refusal`, or None for another protocol's and for any other error."""
     return error._code if isinstance(error, Refusal) and isinstance(error._code, codes) else None

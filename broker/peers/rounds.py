@@ -16,7 +16,6 @@ from typing import Final
 
 from broker.peers.offers import Digests, OfferReader, Offers, namespace_of, tenant_of
 from broker.peers.settings_calls import SettingsCalls
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
 
@@ -100,7 +99,7 @@ class Rounds:
             await self._clock.sleep(min(reading_s * PAUSE_FACTOR, MAX_PAUSE_S))
         self._has_read.set()
         with suppress(TimeoutError):
-            async with timeout_after(INTERVAL_S):
+            async with asyncio.timeout(INTERVAL_S):
                 await self._is_outdated.wait()
 
     def _note_changes(self, before: Offers) -> None:

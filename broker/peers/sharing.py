@@ -213,7 +213,7 @@ class Sharing:
                 offers = await self._reader.of_namespace(peer, namespace)
             else:
                 return {}
-        except (NotFound, InvalidArgument, CorruptRecord):  # the peer then sends all that it has
+        except NotFound, InvalidArgument, CorruptRecord:  # the peer then sends all that it has
             return {}
         tenants = {*map(tenant_of, offers)}
         allowed = {tenant async for tenant in in_turns(tenants) if await rights.allows(tenant)}

@@ -48,7 +48,7 @@ class AvroWriter:
             return b""
         try:
             encoded = _scalar(schema, value)
-        except (ValueError, ArithmeticError):
+        except ValueError, ArithmeticError:
             encoded = None
         if encoded is None:
             name = schema.props.get(LOGICAL_TYPE, kind)

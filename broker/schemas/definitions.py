@@ -66,7 +66,7 @@ def parse(schema: SchemaInfo) -> Parsed:
         return Parsed()
     try:
         return _parse(schema, parse_json(schema.definition))
-    except (InvalidArgument, ImportError):
+    except InvalidArgument, ImportError:
         raise
     except Exception as error:  # the libraries raise many kinds for malformed input
         raise invalid(schema, error) from None
@@ -98,7 +98,7 @@ def why_unreadable(reader: Parsed, writer: Parsed) -> str:
     """Return why `reader` cannot read what `writer`, of the same type, writes; or "" if it can."""
     try:
         return reader.why_unreadable(writer, Steps(COMPARISON_STEPS))
-    except (TooComplex, RecursionError):
+    except TooComplex, RecursionError:
         return "the schemas are too complex to be checked"
     except Exception as error:  # such as an alias that is no string, which parsing accepts
         return f"the schemas cannot be checked: {error!r}"

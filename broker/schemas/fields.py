@@ -127,7 +127,10 @@ def _of_protobuf(definition: str) -> _Fields:
         root,
         *(x for name, x in imported.items() if not protobuf_files.is_built_in(name)),
     ):
-        scopes = [(file.package, file), *protobuf_files.scopes(file.package, file.message_type)]
+        scopes: list[tuple[str, Any]] = [
+            (file.package, file),
+            *protobuf_files.scopes(file.package, file.message_type),
+        ]
         for name, scope in scopes:
             for enum in scope.enum_type:
                 at = _below(name, enum.name)

@@ -59,7 +59,7 @@ class JsonSchemaDefinition(Parsed):
             for part in unquote(reference).split("/")[1:]:
                 name = part.replace("~1", "/").replace("~0", "~")
                 found = found[int(name) if isinstance(found, list) else name]
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             found = None
         if not isinstance(found, dict | bool):
             raise ValueError(f"$ref {reference!r} names no schema")

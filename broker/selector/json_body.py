@@ -26,7 +26,7 @@ def parse_document(payload: bytes) -> object:
     """Parse a payload, which may start with a byte order mark. Raises NotJson."""
     try:
         return _decode(payload.decode().removeprefix("\ufeff"))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise NotJson from None
 
 

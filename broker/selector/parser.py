@@ -12,7 +12,7 @@ is tried second, so a valid basic expression keeps its meaning, even if it has `
 from __future__ import annotations
 
 import math
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from broker.selector.expression import (
     And,
@@ -61,8 +61,6 @@ If a message has a property with the same name, the property is used instead of 
 _CONDITION = (ValueKind.TRUTH, ValueKind.OPEN)
 _NUMBER = (ValueKind.NUMBER, ValueKind.OPEN)
 _TEXT = (ValueKind.TEXT, ValueKind.OPEN)
-
-Node = TypeVar("Node")
 
 
 def parse_expression(text: str, *, with_body: bool = False) -> Expression:
@@ -136,7 +134,7 @@ class _Parser:
         if kind not in kinds:
             self._fail(f"{what} must be {kinds[0].value}, not {kind.value}", token)
 
-    def _node(self, node: Node, token: Token) -> Node:
+    def _node[Node](self, node: Node, token: Token) -> Node:
         self._nodes += 1
         if self._nodes > MAX_NODES:
             self._fail(

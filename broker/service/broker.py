@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
 
 from broker.access.filtered_watches import FilteredWatch, FilteredWatches
 from broker.access.reauthorization import Ending
@@ -66,8 +65,6 @@ from magnetar.topic import TopicName
 from magnetar.wire.broker_pb2 import OpenReplication
 from metadata.brokers import HTTP, ROCKETMQ, broker_at
 from metadata.store import Cancel, SessionState
-
-Result = TypeVar("Result")
 
 
 class Broker:
@@ -463,7 +460,7 @@ class Broker:
         """
         await self.while_permitted(principal, "cluster.get", Resource(tenant), relaying)
 
-    async def while_permitted(
+    async def while_permitted[Result](
         self,
         principal: Principal,
         operation: str,

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.ids import BookieId
 from magnetar.runtime.clock import Clock
@@ -66,7 +66,7 @@ class BrokerHealth:
     async def metadata_problem(self) -> str:
         """Return why the metadata store is unavailable, or "" if it responds."""
         try:
-            async with timeout_after(METADATA_TIMEOUT_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 await read_cluster(self._store)
         except TimeoutError:
             return f"the metadata store does not respond within {METADATA_TIMEOUT_S:g} s"

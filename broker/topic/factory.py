@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from broker.topic.context import TopicContext
-from broker.topic.feature import Feature, TopicFeature
+from broker.topic.feature import TopicFeature
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import MeterRegistry
 from broker.topic.topic import Topic
@@ -24,7 +24,9 @@ class TopicFactory:
         self._on_closed = on_closed
         self._creators: dict[type[TopicFeature], Callable[[Topic], TopicFeature]] = {}
 
-    def add_feature(self, feature: type[Feature], create: Callable[[Topic], Feature]) -> None:
+    def add_feature[Feature: TopicFeature](
+        self, feature: type[Feature], create: Callable[[Topic], Feature]
+    ) -> None:
         """Register a feature. Raises ValueError if a record's kind is taken, or its class wrong."""
         self._context.features.add(feature)
         self._creators[feature] = create

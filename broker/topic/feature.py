@@ -8,7 +8,7 @@ not use a feature therefore pays nothing for it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, cast
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.retention.holds import Hold, KindBacklog
@@ -132,9 +132,6 @@ class TopicFeature:
         """Stop its tasks and timers, and end its clients with this error."""
 
 
-Feature = TypeVar("Feature", bound=TopicFeature)
-
-
 class FeatureTable:
     """The features of one broker, and the kinds of state records that its topics can store."""
 
@@ -178,14 +175,14 @@ class TopicFeatures:
     def __iter__(self) -> Iterator[TopicFeature]:
         return iter(self.created)
 
-    def get(self, feature: type[Feature]) -> Feature | None:
+    def get[Feature: TopicFeature](self, feature: type[Feature]) -> Feature | None:
         """Return the topic's instance of a feature, or None if it does not use the feature."""
         for one in self.created:
             if isinstance(one, feature):
                 return one
         return None
 
-    def open(self, feature: type[Feature]) -> Feature:
+    def open[Feature: TopicFeature](self, feature: type[Feature]) -> Feature:
         """Like `get`, but create the instance. Raises NotOwner if the topic is closing."""
         self._refuse_if_closing()
         if (found := self.get(feature)) is None:

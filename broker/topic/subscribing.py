@@ -122,7 +122,7 @@ class Subscribing:
                     backlog_bytes=backlog_bytes,
                     on_event=on_event,
                 )
-            except (ConsumerBusy, InvalidArgument):
+            except ConsumerBusy, InvalidArgument:
                 if not subscription.consumers:
                     self._topic.subscription_idle(subscription)
                 raise

@@ -7,6 +7,7 @@ this broker, rebuilds the topic from durable storage.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 
@@ -73,7 +74,6 @@ from broker.topic.topic_state import TopicState
 from broker.topic.traffic import TrafficCounter
 from ledger.managed_log import LogPolicy
 from ledger.offload.waiting import limited_wait
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.entry import parse_header
 from magnetar.errors import (
@@ -822,7 +822,7 @@ class Topic:
         self._stop_background_work()
         reason = NotOwner(f"{self._name} is moving to another broker; look it up again")
         try:
-            async with timeout_after(self._limits.drain_timeout_s):
+            async with asyncio.timeout(self._limits.drain_timeout_s):
                 for subscription in self.subscriptions():
                     subscription.pause()
                 await all_done(subscription.flushed() for subscription in self.subscriptions())

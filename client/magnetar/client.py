@@ -12,7 +12,7 @@ from contextvars import Context
 from datetime import timedelta
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from magnetar.argument_range import check_range
 from magnetar.authentication import (
@@ -67,7 +67,7 @@ from magnetar.receiving.receive_queue import ReceiveQueue, check_size
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveOptions, RedriveReport, ignore_progress, redrive
 from magnetar.runtime.clock import Clock, SystemClock
-from magnetar.schema import Content, Schema, Value, check_schema, info_of
+from magnetar.schema import Schema, check_schema, info_of
 from magnetar.sending.intercepted_producer import (
     InterceptedPartitionedProducer,
     InterceptedProducer,
@@ -88,17 +88,6 @@ if TYPE_CHECKING:
     from magnetar.admin.admin import Admin
 
 _log = logging.getLogger(__name__)
-
-Resource = TypeVar(
-    "Resource",
-    Producer[Any],
-    PartitionedProducer[Any],
-    TopicConsumer,
-    MultiTopicConsumer,
-    Reader,
-    MultiTopicReader,
-    PullConsumer,
-)
 
 
 class Client(Handling, Closable):
@@ -223,7 +212,7 @@ class Client(Handling, Closable):
         self._admin: Admin | None = None
 
     @opening
-    async def create_producer(
+    async def create_producer[Content = bytes](
         self,
         topic: str,
         producer_name: str = "",
@@ -357,7 +346,7 @@ class Client(Handling, Closable):
         return await self._open(configured(partitioned, chain, schema), registration)
 
     @opening
-    async def subscribe(
+    async def subscribe[Value = Any](
         self,
         topic: Topics | None = None,
         subscription_name: str = "",
@@ -494,7 +483,7 @@ class Client(Handling, Closable):
         )
 
     @opening
-    async def create_reader(
+    async def create_reader[Value = Any](
         self,
         topic: str,
         start_message_id: Start = InitialPosition.Earliest,
@@ -560,7 +549,7 @@ class Client(Handling, Closable):
         )
 
     @opening
-    async def create_table_view(
+    async def create_table_view[Value = Any](
         self, topic: str, *, schema: Schema[Value] | None = None
     ) -> TableView[Value]:
         """Create a mapping from each key of a topic to its latest value, which stays up to date.
@@ -588,7 +577,7 @@ class Client(Handling, Closable):
         return view
 
     @opening
-    async def create_puller(
+    async def create_puller[Value = Any](
         self,
         topic: str,
         subscription_name: str,
@@ -882,9 +871,17 @@ class Client(Handling, Closable):
             name.full, name.partition, fixed_window=size, holds=False, schema=schema
         )
 
-    async def _open(
-        self, resource: Resource, then: Callable[[], Awaitable[None]] | None = None
-    ) -> Resource:
+    async def _open[
+        Resource: (
+            Producer[Any],
+            PartitionedProducer[Any],
+            TopicConsumer,
+            MultiTopicConsumer,
+            Reader,
+            MultiTopicReader,
+            PullConsumer,
+        )
+    ](self, resource: Resource, then: Callable[[], Awaitable[None]] | None = None) -> Resource:
         try:
             await resource.open(self._clock.monotonic_s() + self._settings.operation_timeout_s)
             if then is not None:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import TypeVar
 
 from magnetar.errors import InvalidArgument
 
-Other = TypeVar("Other")
 
-
-def as_epoch_ms(value: datetime | Other) -> int | Other:
+def as_epoch_ms[Other](value: datetime | Other) -> int | Other:
     """Convert a datetime, and return any other value unchanged."""
     return epoch_ms(value) if isinstance(value, datetime) else value
 
@@ -19,7 +16,7 @@ def epoch_ms(value: datetime) -> int:
     """Convert a datetime, which is in local time if it is naive. Raises InvalidArgument."""
     try:
         time_ms = round(value.timestamp() * 1000)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         time_ms = 0
     if time_ms <= 0:
         raise InvalidArgument(f"the time {value} is out of range; give one from 1970 on")

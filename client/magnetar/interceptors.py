@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from magnetar.errors import InvalidArgument
 from magnetar.message import Message
@@ -178,10 +178,7 @@ class ConsumerInterceptors:
                 _log_failure(one, "on_negative_acknowledge")
 
 
-Kind = TypeVar("Kind", ProducerInterceptor, ConsumerInterceptor)
-
-
-def select_interceptors(
+def select_interceptors[Kind: (ProducerInterceptor, ConsumerInterceptor)](
     kind: type[Kind], general: Iterable[Interceptor], own: Iterable[Interceptor]
 ) -> tuple[Kind, ...]:
     """Return the interceptors of the given kind for one producer or consumer.

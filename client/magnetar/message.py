@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Generic
+from typing import Any
 
 from magnetar.entry import Attribute, EntryView
 from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message_id import MessageId, stored_id
 from magnetar.scheduled_id import ScheduledId
-from magnetar.schema import BytesSchema, Schema, Value, decoded
+from magnetar.schema import BytesSchema, Schema, decoded
 
 _NO_SCHEMA: Schema = BytesSchema()
 
@@ -95,7 +95,7 @@ class ReceivedEntry:
         return payloads[index]
 
 
-class Message(Generic[Value]):
+class Message[Value = Any]:
     """A message that a consumer or reader has received.
 
     Attributes:

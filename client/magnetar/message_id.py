@@ -102,7 +102,7 @@ class MessageId(_FromCluster):
             partition, index = numbers[2:] or (-1, -1)
             found = cls(partition, numbers[0], numbers[1], index)
             found.serialize()
-        except (ValueError, IndexError, struct.error):
+        except ValueError, IndexError, struct.error:
             raise InvalidArgument(
                 f"invalid message id {quoted(text)}; write LEDGER:ENTRY:PARTITION:INDEX, or"
                 " LEDGER:ENTRY for a topic without partitions"

@@ -87,7 +87,7 @@ class ScheduledId:
             ledger_id, entry_id, partition, index = map(int, parts)
             found = cls(partition, ledger_id, entry_id, index)
             found.serialize()
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             raise InvalidArgument(
                 f"invalid scheduled id {text!r}; expected {_PREFIX}LEDGER:ENTRY:PARTITION:INDEX"
             ) from None

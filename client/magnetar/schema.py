@@ -23,12 +23,9 @@ from functools import lru_cache
 from importlib import import_module
 from io import BytesIO
 from typing import (
-    TYPE_CHECKING,
     Annotated,
     Any,
-    Generic,
     NewType,
-    TypeVar,
     cast,
     get_args,
     get_origin,
@@ -40,14 +37,6 @@ from magnetar.errors import InvalidArgument, InvalidPayload, NotSupported
 from magnetar.schema_definitions import avro_definition, protobuf_definition
 from magnetar.schema_info import SchemaInfo
 from magnetar.schema_losses import LOSSY_AVRO_TYPES, PydanticLosses, check_avro, check_keys
-
-if TYPE_CHECKING:  # Python 3.11 has no defaults for type variables
-    import typing_extensions
-
-    Value = typing_extensions.TypeVar("Value", default=Any)
-    Content = typing_extensions.TypeVar("Content", default=bytes)
-else:
-    Value, Content = TypeVar("Value"), TypeVar("Content")
 
 __all__ = [
     "AvroSchema",
@@ -61,7 +50,7 @@ __all__ = [
 _DUMP_OPTIONS = {"by_alias": True, "round_trip": True, "warnings": "error"}
 
 
-class Schema(ABC, Generic[Value]):
+class Schema[Value = Any](ABC):
     """The base class of all schemas. Subclass it for another format.
 
     Several threads may use a schema at once. The methods may raise any exception. The SDK raises it
@@ -111,7 +100,7 @@ class StringSchema(Schema[str]):
         return SchemaInfo("STRING")
 
 
-class JsonSchema(Schema[Value]):
+class JsonSchema[Value = Any](Schema[Value]):
     """JSON in UTF-8.
 
     Args:
@@ -176,7 +165,7 @@ class JsonSchema(Schema[Value]):
             return None
 
 
-class ProtobufNativeSchema(Schema[Value]):
+class ProtobufNativeSchema[Value = Any](Schema[Value]):
     """Protocol Buffers.
 
     Args:
@@ -204,7 +193,7 @@ class ProtobufNativeSchema(Schema[Value]):
         return SchemaInfo("PROTOBUF_NATIVE", protobuf_definition(self._type.DESCRIPTOR))
 
 
-class AvroSchema(Schema[Value]):
+class AvroSchema[Value = Any](Schema[Value]):
     """Avro's binary encoding. It needs `magnetar[avro]`.
 
     A consumer decodes each message with the definition that its producer has registered, and
@@ -387,7 +376,7 @@ def encoded(schema: Schema, value: object) -> bytes:
         ) from error
 
 
-def decoded(schema: Schema[Value], payload: bytes) -> Value:
+def decoded[Value](schema: Schema[Value], payload: bytes) -> Value:
     """Return the value in a payload. Raises InvalidPayload."""
     try:
         return schema.decode(payload)
@@ -423,7 +412,7 @@ def _without_enums(value: object) -> object:
     return value.value if isinstance(value, Enum) else value
 
 
-def _checked(value: Value, *kinds: type) -> Value:
+def _checked[Value](value: Value, *kinds: type) -> Value:
     if not isinstance(value, kinds):
         raise TypeError(f"expected {kinds[0].__name__}, not {type(value).__name__}")
     return value

@@ -67,7 +67,7 @@ def refuse_json(topic: str, payloads: Iterable[bytes]) -> None:
             continue
         try:
             json.loads(payload)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             continue
         raise InvalidArgument(
             f"the payload is JSON, but the schema of {topic} has a binary encoding, so its"

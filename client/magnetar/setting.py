@@ -22,13 +22,12 @@ import dataclasses
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.errors import InvalidArgument
 from magnetar.quantity import count_of, unit_of
 
 Number = int | float
-Settings = TypeVar("Settings")
 
 _SETTING: Final = "setting"
 _GROUP: Final = "group"
@@ -190,7 +189,9 @@ def values_of(one: object, prefix: str = "") -> Iterator[tuple[str, Number]]:
             )
 
 
-def with_settings(one: Settings, values: Mapping[str, Number], prefix: str = "") -> Settings:
+def with_settings[Settings](
+    one: Settings, values: Mapping[str, Number], prefix: str = ""
+) -> Settings:
     """Return the settings with `values` applied. Unknown keys are ignored."""
     changes: dict[str, Any] = {}
     for field in dataclasses.fields(one):  # type: ignore[arg-type]

@@ -104,7 +104,7 @@ class Key:
             algorithm = _choose_algorithm(
                 found.algorithm_name, *_algorithms_of(found.key, "the key")
             )
-        except (jwt.PyJWTError, InvalidArgument, NotImplementedError):
+        except jwt.PyJWTError, InvalidArgument, NotImplementedError:
             return None
         return cls(algorithm, found.key, private=False)
 

@@ -7,6 +7,7 @@ state that a power failure of the whole cluster could have left.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,7 +17,6 @@ from typing import Final
 from ledger.backup.mirror import AT_ONCE, Mirror
 from ledger.backup.participant import CutLost, CutRequest, CutResponse, CutStep
 from ledger.driver import LedgerStore
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done, for_each
 from magnetar.errors import ConnectionFailed, LedgerNotFound, MagnetarError
 from magnetar.ids import LedgerId
@@ -222,7 +222,7 @@ class Cutter:
 
         async def ask(broker: BrokerRegistration) -> None:
             try:
-                async with timeout_after(timeout_s):
+                async with asyncio.timeout(timeout_s):
                     responses[broker.incarnation] = await self._send(broker, request)
             except (MagnetarError, TimeoutError) as error:
                 reason = str(error) or f"it did not respond in {timeout_s:g} s"

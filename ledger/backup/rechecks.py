@@ -124,7 +124,7 @@ class Rechecks:
         """An object that a working store cannot return, as from a bad sector, counts as damaged."""
         try:
             yield
-        except (ObjectDamaged, ObjectNotFound, StoreThrottled):
+        except ObjectDamaged, ObjectNotFound, StoreThrottled:
             raise
         except ObjectStoreError as error:
             await self._repository.has_series(self._series)  # it fails during an outage

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 from ledger.backup.manifest import BackedUpLedger, Segment, Summary
 from ledger.backup.repository import BackupRepository
@@ -24,8 +24,6 @@ MAX_DELAY_S: Final = 5.0
 DAMAGED_ATTEMPTS: Final = 5
 """How often wrong bytes or a missing object are requested, since waiting longer will not help."""
 
-_Result = TypeVar("_Result")
-
 
 class Retries:
     """Repeats a step for `retry_s` after an error of the store, the bookies or the metadata."""
@@ -41,11 +39,11 @@ class Retries:
         """The error of a step that is being retried, or ""."""
         return next(iter(self._errors.values()), "")
 
-    async def run(self, step: Callable[[], Awaitable[_Result]]) -> _Result:
+    async def run[Result](self, step: Callable[[], Awaitable[Result]]) -> Result:
         """Return the step's result. Steps can be nested, and then end with the inner one."""
         damaged = count(1)
 
-        def attempt() -> Awaitable[_Result]:
+        def attempt() -> Awaitable[Result]:
             self._errors.pop(step, None)
             return step()
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from ledger.backup.copier import Copier, Wanted, ledgers_of
 from ledger.backup.cut import Cut, Cutter, SendCut, TooManyPauses
@@ -23,7 +23,6 @@ from ledger.driver import LedgerStore
 from ledger.offload.limits import OffloadLimits
 from ledger.offload.store import OffloadStore
 from magnetar.admin.backups import check_keep
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
 from magnetar.errors import (
     AlreadyClosed,
@@ -55,7 +54,6 @@ READ_INTERVAL_S: Final = 10.0
 MAX_DELAY_FACTOR: Final = 16
 _PERMANENT: Final = (AlreadyClosed, InvalidArgument, NotSupported, SessionExpired, TooManyPauses)
 
-_Result = TypeVar("_Result")
 _log = logging.getLogger(__name__)
 
 
@@ -239,7 +237,7 @@ class _Job:
     async def _cancellable(self) -> AsyncIterator[None]:
         """Let `_report` interrupt the block, which then raises _Cancelled."""
         try:
-            async with timeout_after(None) as scope:
+            async with asyncio.timeout(None) as scope:
                 self._cancellation = scope
                 yield
         except TimeoutError:
@@ -423,9 +421,9 @@ class _Job:
         except MagnetarError as error:
             self._change(error=f"older backups were not all deleted: {error}")
 
-    async def _retried(
-        self, step: Callable[[], Awaitable[_Result]], locked: bool = True
-    ) -> _Result:
+    async def _retried[Result](
+        self, step: Callable[[], Awaitable[Result]], locked: bool = True
+    ) -> Result:
         limits, has_failed = self._context.limits, False
 
         async def note(error: BaseException) -> None:

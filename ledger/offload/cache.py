@@ -7,7 +7,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import EntryUnknown
@@ -15,16 +15,14 @@ from magnetar.errors import EntryUnknown
 UNREAD_S: Final = 5.0
 """How long a value that was read ahead is kept for its reader before it can be evicted."""
 
-_Value = TypeVar("_Value")
-
 
 @dataclass(frozen=True, slots=True)
-class Wanted(Generic[_Value]):
+class Wanted[Value]:
     """A value that a reader needs, and how to load it."""
 
     key: Hashable
     size_bytes: int
-    load: Callable[[], Awaitable[_Value]]
+    load: Callable[[], Awaitable[Value]]
     tenant: str = ""
 
 
@@ -66,7 +64,7 @@ class ReadCache:
     def __contains__(self, key: Hashable) -> bool:
         return key in self._values or key in self._unread
 
-    def cached(self, wanted: Wanted[_Value]) -> _Value | None:
+    def cached[Value](self, wanted: Wanted[Value]) -> Value | None:
         """Return the value if it is loaded, and mark it as used."""
         if wanted.key in self._unread:
             self._release(wanted.key)
@@ -75,10 +73,10 @@ class ReadCache:
             return None
         self._values.move_to_end(wanted.key)
         self._forget_finished(wanted.key)
-        value: _Value = self._values[wanted.key][0]
+        value: Value = self._values[wanted.key][0]
         return value
 
-    async def get(self, wanted: Wanted[_Value]) -> _Value:
+    async def get[Value](self, wanted: Wanted[Value]) -> Value:
         """Return the value, and load it if necessary. A failed load is not cached.
 
         A load that has started continues if its callers are cancelled, so that a retry of a request
@@ -92,7 +90,7 @@ class ReadCache:
             self._start_waiting()
         load.callers += 1
         try:
-            loaded: _Value = await shield(load.result)
+            loaded: Value = await shield(load.result)
             return loaded
         finally:
             load.callers -= 1

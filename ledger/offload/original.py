@@ -89,7 +89,7 @@ async def _may_have_more(store: OffloadStore, uploads: Sequence[Upload], entries
     for upload in uploads:
         try:
             index = await store.object_of(upload).read_index(upload.size_bytes)
-        except (ObjectDamaged, ObjectNotFound):
+        except ObjectDamaged, ObjectNotFound:
             return True
         if index.end_entry > entries:
             return True

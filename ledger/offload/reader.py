@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Hashable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from ledger.offload.cache import Wanted
 from ledger.offload.failures import OFFLOADED_LEDGER, Failure
@@ -22,8 +22,6 @@ from serverlib.runtime.object_store import ObjectNotFound, ObjectStoreError
 
 INDEX_BYTES_PER_BLOCK: Final = 400
 """The memory that a decoded index needs for each block."""
-
-_Value = TypeVar("_Value")
 
 
 class OffloadedReader:
@@ -93,7 +91,7 @@ class OffloadedReader:
             cache.prefetch(self._block(info))
         return count - len(blocks)
 
-    async def _get(self, wanted: Wanted[_Value]) -> _Value:
+    async def _get[Value](self, wanted: Wanted[Value]) -> Value:
         # Time for one request, and for the requests that occupy the cache before it.
         return await loaded(self._store.cache, wanted, 2 * self._store.limits.timeout_s)
 

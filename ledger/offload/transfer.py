@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from ledger.driver import ReadHandle
 from ledger.offload.layout import (
@@ -18,7 +18,6 @@ from ledger.offload.layout import (
     decode_index,
     tail_bytes,
 )
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.ids import EntryId
 from serverlib.runtime.object_store import (
     PARTS_IN_FLIGHT,
@@ -38,7 +37,6 @@ PROGRESS_BYTES: Final = 1 << 20
 THROTTLED_ATTEMPTS: Final = 9
 """A verification outlasts about three minutes of throttling, since its failure costs an upload."""
 
-_Result = TypeVar("_Result")
 
 Pace = Callable[[int], Awaitable[None]]
 """Called with the size of each part of a transfer. It may wait, to limit the rate."""
@@ -52,7 +50,7 @@ async def unpaced(_size_bytes: int) -> None:
 async def within(timeout_s: float, store: ObjectStore) -> AsyncIterator[asyncio.Timeout]:
     """Raise ObjectStoreError if the block takes longer."""
     try:
-        async with timeout_after(timeout_s) as timeout:
+        async with asyncio.timeout(timeout_s) as timeout:
             yield timeout
     except TimeoutError:
         raise ObjectStoreError(f"{store.location} did not respond in {timeout_s:g} s") from None
@@ -66,7 +64,7 @@ async def entries_of(ledger: ReadHandle, first: EntryId, end: int) -> AsyncItera
         first = EntryId(first + len(entries))
 
 
-async def _despite_throttling(read: Callable[[], Awaitable[_Result]]) -> _Result:
+async def _despite_throttling[Result](read: Callable[[], Awaitable[Result]]) -> Result:
     for _ in range(THROTTLED_ATTEMPTS - 1):
         with suppress(StoreThrottled):
             return await read()

@@ -12,11 +12,10 @@ from collections.abc import Awaitable, Callable, Container, Hashable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 from ledger.offload.cache import ReadCache, Wanted
 from ledger.offload.failures import OFFLOADED_LEDGER
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EntryUnknown
 from magnetar.runtime.clock import Clock
 
@@ -28,8 +27,6 @@ MAX_COLD_READS: Final = 16
 MAX_KEPT_VALUES: Final = 4
 """The number of values that one read keeps. A search at a ledger's end needs two of each kind."""
 
-_Key = TypeVar("_Key", bound=Hashable)
-_Value = TypeVar("_Value")
 _Get = Callable[[ReadCache, Wanted[Any]], Awaitable[Any]]
 _chosen = ContextVar[tuple[object, _Get | None]]("waiting for the store", default=(None, None))
 
@@ -42,14 +39,14 @@ class StillLoading(StoreUnavailable):
     """An attempt of `ColdReads` needs a value that is being loaded."""
 
 
-async def loaded(cache: ReadCache, wanted: Wanted[_Value], max_wait_s: float) -> _Value:
+async def loaded[Value](cache: ReadCache, wanted: Wanted[Value], max_wait_s: float) -> Value:
     """Return a value from the cache, waiting as the task has chosen, or else for `max_wait_s`."""
     if (value := cache.cached(wanted)) is not None:
         return value
     task, get = _chosen.get()
     if get is None or task is not asyncio.current_task():
         return await _get_within(max_wait_s, cache, wanted)
-    found: _Value = await get(cache, wanted)
+    found: Value = await get(cache, wanted)
     return found
 
 
@@ -82,14 +79,14 @@ def _choosing(get: _Get) -> Iterator[None]:
         _chosen.set(before)  # `reset` fails if the garbage collector closes the coroutine
 
 
-async def _get_unless_late(wait_s: float, cache: ReadCache, wanted: Wanted[_Value]) -> _Value:
+async def _get_unless_late[Value](wait_s: float, cache: ReadCache, wanted: Wanted[Value]) -> Value:
     """Count the time that others have waited, so that a store that hangs delays only the first."""
     return await _get_within(wait_s - cache.waited_s(wanted.key), cache, wanted)
 
 
-async def _get_within(wait_s: float, cache: ReadCache, wanted: Wanted[_Value]) -> _Value:
+async def _get_within[Value](wait_s: float, cache: ReadCache, wanted: Wanted[Value]) -> Value:
     try:
-        async with timeout_after(wait_s):
+        async with asyncio.timeout(wait_s):
             return await cache.get(wanted)
     except TimeoutError:
         raise StoreUnavailable(
@@ -146,19 +143,19 @@ class _ColdRead:
             self._slots.release()
 
 
-class ColdReads(Generic[_Key]):
+class ColdReads[Key: Hashable]:
     """The reads of one loop that wait for the store in the background, each under a key."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._slots = asyncio.Semaphore(MAX_COLD_READS)
-        self._reads: dict[_Key, _ColdRead] = {}
+        self._reads: dict[Key, _ColdRead] = {}
 
     def __len__(self) -> int:
         return len(self._reads)
 
     @contextmanager
-    def attempt(self, key: _Key, on_loaded: Callable[[], None]) -> Iterator[None]:
+    def attempt(self, key: Key, on_loaded: Callable[[], None]) -> Iterator[None]:
         """Make the block's reads raise StillLoading instead of waiting for the store.
 
         After StillLoading, `on_loaded` is called when the next attempt will get further, or will
@@ -182,12 +179,12 @@ class ColdReads(Generic[_Key]):
             if is_over:
                 self.drop(key)
 
-    def drop(self, key: _Key) -> None:
+    def drop(self, key: Key) -> None:
         """Give up a read, if there is one."""
         if (read := self._reads.pop(key, None)) is not None:
             read.close()
 
-    def keep_only(self, keys: Container[_Key]) -> None:
+    def keep_only(self, keys: Container[Key]) -> None:
         """Give up the reads with other keys."""
         for key in [one for one in self._reads if one not in keys]:
             self.drop(key)

@@ -94,7 +94,7 @@ class RocksBackend:
         writes.put(b"f", bytes([FORMAT]))
         try:
             self._files.write_durably(writes)
-        except (DiskFull, OutOfResources):
+        except DiskFull, OutOfResources:
             # The library refuses writes after an error. All earlier batches were synced, and one
             # that was written in part or completely may be written again.
             self._files.reopen()

@@ -20,7 +20,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import (
@@ -41,8 +41,6 @@ WRITE_RETRY_S: Final = 1.0
 """The delay before a write to a full disk is retried."""
 
 _log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -198,7 +196,7 @@ class EmbeddedStore:
 
     # Operations: applied at once, completed when durable.
 
-    async def run(self, operation: Callable[[Tree], T]) -> T:
+    async def run[T](self, operation: Callable[[Tree], T]) -> T:
         """Run an operation on the tree.
 
         The result or error is returned only when all changes that the operation may have seen are

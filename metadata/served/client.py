@@ -16,7 +16,6 @@ import contextlib
 from collections.abc import Callable
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -112,7 +111,7 @@ class ServedStore:
             store._maintain_session(), name="metadata session"
         )
         try:
-            async with timeout_after(max(session_timeout_s, MIN_CALL_TIMEOUT_S)):
+            async with asyncio.timeout(max(session_timeout_s, MIN_CALL_TIMEOUT_S)):
                 await store._ready.wait()
         except TimeoutError:
             await store.close()
@@ -207,7 +206,7 @@ class ServedStore:
         self._watches.clear()
         if self._link is not None:
             with contextlib.suppress(MagnetarError, TimeoutError):
-                async with timeout_after(MIN_CALL_TIMEOUT_S):
+                async with asyncio.timeout(MIN_CALL_TIMEOUT_S):
                     await self._link.call(RequestKind.CLOSE)
         task, self._session_task = self._session_task, None
         if task is not None:
@@ -228,7 +227,7 @@ class ServedStore:
         check_path(path)
         timeout_s = max(self._timeout_s, MIN_CALL_TIMEOUT_S)
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 link = await self._wait_for_link()
                 request = Request(
                     kind, link.next_request_id(), path, value, version, ephemeral, guard=guard
@@ -284,7 +283,7 @@ class ServedStore:
         step that fails.
         """
         try:
-            async with timeout_after(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s):
                 await link.open(self._network, self._address, self._timeout_s)
                 if self._login is not None:
                     await log_in(link, self._login)

@@ -7,7 +7,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionLoss, InvalidFrame, MagnetarError
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address, FrameLink, Network
@@ -73,7 +72,7 @@ class ServedLink:
     async def wait_closed(self, timeout_s: float) -> None:
         """Wait until the connection closes, or until `timeout_s` seconds have passed."""
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await self._closed.wait()
         except TimeoutError:
             return

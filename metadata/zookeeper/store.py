@@ -36,7 +36,6 @@ from kazoo.retry import ForceRetryError, KazooRetry
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl
 
 from magnetar.concurrency.shared_calls import SharedCalls
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     AlreadyClosed,
     AlreadyExists,
@@ -261,7 +260,7 @@ class ZooKeeperStore:
         await asyncio.to_thread(client.start_async)
         timeout_s = max(session_timeout_s, MIN_CALL_TIMEOUT_S)
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await store._ready.wait()
                 await store._open_root(users_of(logins))
         except BaseException as error:
@@ -472,7 +471,7 @@ class ZooKeeperStore:
         threading.Thread(target=self._stop_kazoo, args=[stopped], daemon=True).start()
         if self.silence_s() < MAX_SILENCE_S:
             with contextlib.suppress(TimeoutError):
-                async with timeout_after(STOP_TIMEOUT_S):
+                async with asyncio.timeout(STOP_TIMEOUT_S):
                     await stopped.wait()
 
     def _stop_kazoo(self, stopped: asyncio.Event) -> None:
@@ -536,7 +535,7 @@ class ZooKeeperStore:
     @contextlib.asynccontextmanager
     async def _timeout(self) -> AsyncIterator[None]:
         try:
-            async with timeout_after(self._call_timeout_s):
+            async with asyncio.timeout(self._call_timeout_s):
                 yield
         except TimeoutError:
             raise self._no_response() from None
@@ -555,7 +554,7 @@ class ZooKeeperStore:
             if not response.done():
                 response.set_exception(self._no_response())
 
-        timer = response.get_loop().call_later(timeout_s, expire)  # cheaper than timeout_after
+        timer = response.get_loop().call_later(timeout_s, expire)  # cheaper than asyncio.timeout
         try:
             return await response
         finally:
@@ -722,7 +721,7 @@ class ZooKeeperStore:
                 await self._restart_client()
             if self._state is SessionState.CONNECTED:
                 with contextlib.suppress(MagnetarError, TimeoutError):
-                    async with timeout_after(period_s):
+                    async with asyncio.timeout(period_s):
                         await self._heartbeat()
                 silence_s = self._clock.monotonic_s() - self._proof_s
                 if silence_s > self._timeout_s * 2 / 3 and self._state is SessionState.CONNECTED:

@@ -136,7 +136,7 @@ def _followed(admin: Admin, run: BackupRun, fate: str = "goes on") -> BackupRun:
                 time.sleep(POLL_S)
                 try:
                     run, reached_s = _current(admin, run), time.monotonic()
-                except (ConnectionFailed, NotOwner, OperationTimeout):
+                except ConnectionFailed, NotOwner, OperationTimeout:
                     if time.monotonic() - reached_s >= RECONNECT_S:
                         raise
     except KeyboardInterrupt:

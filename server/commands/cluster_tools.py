@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from datetime import timedelta
-from typing import TYPE_CHECKING, Annotated, TypeVar
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from server.tools.decommission import Progress
     from server.tools.fsck import Report
 
-T = TypeVar("T")
 with_credentials = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS)
 with_store = with_options(*CERTIFICATE_OPTIONS, METADATA_CREDENTIALS, *OBJECT_STORE_OPTIONS)
 
@@ -52,7 +51,7 @@ ClusterMetadata = Annotated[
 ]
 
 
-def run_tool(
+def run_tool[T](
     context: typer.Context, tool: Callable[[Cluster], Awaitable[T]], *, any_release: bool = False
 ) -> T:
     import asyncio

@@ -68,7 +68,7 @@ def restore_topic(
         )
         try:
             result = _followed(client.admin, begun)
-        except (KeyboardInterrupt, MagnetarError):
+        except KeyboardInterrupt, MagnetarError:
             typer.echo("the restore may go on; see `magnetar backup restore-status`", err=True)
             raise
     _report(result, output)

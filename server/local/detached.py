@@ -45,7 +45,7 @@ def running_pid(pid_file: Path) -> int | None:
     with suppress(FileNotFoundError), pid_file.open("r+b") as file:
         try:
             os.lockf(file.fileno(), os.F_TEST, 0)
-        except (BlockingIOError, PermissionError):
+        except BlockingIOError, PermissionError:
             return int(file.read())
     return None
 

@@ -234,7 +234,7 @@ async def _repair(parts: RepairParts, ledger_id: LedgerId) -> None:
 async def _topic(store: MetadataStore, name: str) -> TopicRecord | None:
     try:
         return (await TopicRepository(store).get(name))[0]
-    except (NotFound, InvalidArgument):  # deleted, or partitioned: its partitions are listed too
+    except NotFound, InvalidArgument:  # deleted, or partitioned: its partitions are listed too
         return None
 
 

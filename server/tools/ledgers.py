@@ -157,7 +157,7 @@ async def read(
             yield Entry(entry.entry_id, bytes(entry.body))
             first = entry.entry_id + 1
         return
-    except (LedgerNotFound, EntryNotFound):
+    except LedgerNotFound, EntryNotFound:
         _, info = await _place(parts, ledger_id)
         if objects is None and info and info.offload:
             raise _offloaded(ledger_id) from None

@@ -61,7 +61,7 @@ class ObjectCheck:
         try:
             record, _ = await TopicRepository(self._metadata).get(topic)
             now = None if record.deleting else record.ledger(info.ledger_id)
-        except (NotFound, InvalidArgument):  # deleted, and maybe created again with partitions
+        except NotFound, InvalidArgument:  # deleted, and maybe created again with partitions
             now = None
         if not (now and now.offload and info.offload and now.offload.name == info.offload.name):
             self.removed += 1

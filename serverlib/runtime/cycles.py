@@ -20,7 +20,6 @@ from itertools import chain, filterfalse
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, MemberDescriptorType
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.runtime.clock import SystemClock, yield_to_loop
 
 FIRST_DELAY_S: Final = 0.02
@@ -245,7 +244,7 @@ class _CycleBreaker:
         while True:
             backoff_s = min(2 * backoff_s, MAX_DELAY_S)
             with suppress(TimeoutError):
-                async with timeout_after(backoff_s if self._in_use else None):
+                async with asyncio.timeout(backoff_s if self._in_use else None):
                     await self._has_more_in_use.wait()
                 backoff_s = RETRY_DELAY_S
             delay_s = RETRY_DELAY_S + last.used_objects * RETRY_DELAY_PER_OBJECT_S

@@ -20,7 +20,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.errors import CorruptRecord, DiskFailure
 from magnetar.runtime.disk import AppendFile, ByteRange, DiskFull, OnAppended, OutOfResources
@@ -40,7 +40,6 @@ _FREEING_PAUSE_S: Final = 0.01
 SLOW_WRITE_S: Final = 0.02
 """Once a write has taken this long, reads give way until it ends."""
 
-T = TypeVar("T")
 _OnResult = Callable[[Any, BaseException | None], None]
 _Job = tuple[Callable[[], object], _OnResult, asyncio.AbstractEventLoop]
 
@@ -66,7 +65,7 @@ class _DiskThread:
             self._thread.start()
         self._jobs.put((call, on_result, asyncio.get_running_loop()))
 
-    async def run(self, call: Callable[[], T]) -> T:
+    async def run[T](self, call: Callable[[], T]) -> T:
         """Run `call` in the thread and return its result.
 
         The call completes even if the waiting task is cancelled.
@@ -480,7 +479,7 @@ def _locked(path: Path) -> int:
     return descriptor
 
 
-def _translated(what: str, call: Callable[[], T]) -> T:
+def _translated[T](what: str, call: Callable[[], T]) -> T:
     try:
         return call()
     except FileExistsError:

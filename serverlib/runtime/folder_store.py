@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import partial
 from io import BufferedWriter
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from magnetar.runtime.file_sync import sync_data, sync_folder
 from serverlib.runtime.object_store import ObjectInfo, ObjectNotFound, ObjectStoreError, check_key
@@ -29,8 +29,6 @@ BUFFER_BYTES: Final = 4 << 20
 """A longer read may be for a whole object, so it gets no buffer of that length in advance."""
 _CREATE_ATTEMPTS: Final = 10
 _NO_SUCH_FILE: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
-
-_Result = TypeVar("_Result")
 
 
 class FolderStore:
@@ -88,10 +86,10 @@ class FolderStore:
         check_key(key)
         return self._root / key
 
-    async def _run(self, action: str, work: Callable[[], _Result]) -> _Result:
+    async def _run[Result](self, action: str, work: Callable[[], Result]) -> Result:
         """Run `work` on a thread, which counts against `THREADS` even if the caller gives up."""
         loop = asyncio.get_running_loop()
-        outcome: asyncio.Future[_Result] = loop.create_future()
+        outcome: asyncio.Future[Result] = loop.create_future()
 
         def report(settle: Callable[[], None]) -> None:
             self._threads.release()

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, I
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from magnetar.errors import InvalidArgument
 from serverlib.runtime.object_store import (
@@ -65,8 +65,6 @@ _ATTEMPTS: Final = re.compile(r"Error performing \w+ (\w+://[^/\s]+).* - (?:HTTP
 _QUERY: Final = re.compile(r"\?\S+")
 _THROTTLED: Final = re.compile(r"429|503.*(Slow ?Down|request rate)")
 _WANTS_CHECKSUM: Final = re.compile(r"400.*(InvalidRequest|Content-?MD5|checksum)", re.I)
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,9 +158,9 @@ class S3Store:
                 page = await anext(pages, None)
             yield page or ()
 
-    async def _send(
-        self, action: str, send: Callable[[Client], Awaitable[_Result]], *, is_put: bool = False
-    ) -> _Result:
+    async def _send[Result](
+        self, action: str, send: Callable[[Client], Awaitable[Result]], *, is_put: bool = False
+    ) -> Result:
         """Send one request, and repeat it slowly if the store throttles it."""
         checksums = self._checksums if is_put else None
         with suppress(StoreThrottled), self._request(action, checksums=checksums) as client:

@@ -21,7 +21,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, cast
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed
 from magnetar.runtime.network import Accept, Address, Buffer, FrameLink, OnClosed, OnFrame
 from serverlib.runtime.log_throttle import LogThrottle
@@ -344,7 +343,7 @@ class TcpNetwork:
             return _OpenedLink(self._max_frame_bytes, on_frame, on_closed)
 
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return await self._open(address, make)
         except TimeoutError as error:
             raise ConnectionFailed(f"no response from {address} in {timeout_s} s") from error

@@ -14,7 +14,6 @@ import ssl
 from collections.abc import Callable
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.runtime.network import Address
 from serverlib.runtime.log_throttle import LogThrottle
 from serverlib.runtime.ports import Sockets, open_sockets
@@ -74,7 +73,7 @@ class TlsServer:
     def _accept(self, listening: socket.socket) -> None:
         try:
             accepted, (host, *_) = listening.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError as error:  # out of file descriptors
             _log.error("cannot accept a connection: %s", error)
@@ -98,7 +97,7 @@ class TlsServer:
         try:
             accepted.setblocking(False)
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            async with timeout_after(HANDSHAKE_TIMEOUT_S):
+            async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 first = await self._peek(accepted)
                 context = self._context() if first == _TLS_RECORD else None
                 if context or (first and self._admit_plain(host)):

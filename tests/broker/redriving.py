@@ -32,7 +32,7 @@ async def waiting(client: Client, topic: str, subscription: str) -> list[str]:
     """Return a subscription's backlog, which is empty if the subscription does not exist yet."""
     try:
         found = await client.admin.subscriptions.peek(topic, subscription, 100)
-    except (TopicNotFound, SubscriptionNotFound):
+    except TopicNotFound, SubscriptionNotFound:
         return []
     return [message.data.decode() for message in found]
 

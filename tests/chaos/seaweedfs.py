@@ -76,7 +76,7 @@ class SeaweedFs:
                 self._s3.put_object(Bucket=BUCKET, Key="probe", Body=b"x")
                 self._s3.delete_object(Bucket=BUCKET, Key="probe")
                 return
-            except (BotoCoreError, ClientError):
+            except BotoCoreError, ClientError:
                 assert self._child.alive and time.monotonic() < deadline_s, self._child.log_end()
                 time.sleep(0.2)
 

@@ -265,7 +265,7 @@ class MemoryBroker:
                 await context.write(reply.SerializeToString())
                 if dropped.is_set():
                     raise LinkDropped
-        except (LinkDropped, InvalidFrame):
+        except LinkDropped, InvalidFrame:
             return
         finally:
             self._links.discard(dropped)

@@ -47,7 +47,7 @@ async def drain_group(group: list[Consumer], expected: int, quiet_ms: int) -> li
         for acknowledgement in acknowledgements:
             await acknowledgement
 
-    await asyncio.gather(*map(drain, group, received))
+    await asyncio.gather(*map(drain, group, received, strict=False))
     return received
 
 

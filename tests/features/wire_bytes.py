@@ -30,7 +30,7 @@ def received_bytes(ports: Collection[int]) -> int:
                 if one.type == socket.SOCK_STREAM and one.getpeername()[1] in ports:
                     info = one.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_BYTES)
                     total += BYTES_RECEIVED.unpack_from(info, BYTES_RECEIVED_AT)[0]
-            except (OSError, IndexError):
+            except OSError, IndexError:
                 continue
     return total
 

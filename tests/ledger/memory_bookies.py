@@ -11,7 +11,6 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from ledger.add_frames import AddList, OnStatuses
 from ledger.wire import (
@@ -24,8 +23,6 @@ from ledger.wire import (
     Status,
 )
 from magnetar.ids import BookieId, EntryId, LedgerId
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -190,7 +187,7 @@ class MemoryBookies:
         for bookie in self.bookies.values():
             bookie.waiting.clear()
 
-    def _reply(
+    def _reply[T](
         self, name: BookieId, call: Callable[[MemoryBookie], T], on_reply: Callable[[T], None]
     ) -> None:
         bookie = self.bookies[name]
@@ -205,7 +202,7 @@ class MemoryBookies:
             reply()
 
 
-def _setter(future: asyncio.Future[T]) -> Callable[[T], None]:
+def _setter[T](future: asyncio.Future[T]) -> Callable[[T], None]:
     def set_result(result: T) -> None:
         if not future.done():
             future.set_result(result)

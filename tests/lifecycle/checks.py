@@ -103,7 +103,7 @@ async def dead_letters_at(site: Site, subscription: Subscription) -> list[Stored
     try:
         topic = full(subscription.dead_letter_topic)
         return [*await site.admin.subscriptions.peek(topic, REDRIVE, ALL)]
-    except (TopicNotFound, SubscriptionNotFound):
+    except TopicNotFound, SubscriptionNotFound:
         return []
 
 

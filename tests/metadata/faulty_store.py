@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from enum import Enum
-from typing import TypeVar
 
 from magnetar.errors import ConnectionLoss
 from metadata.embedded.store import EmbeddedSession, EmbeddedStore
 from metadata.store import Cancel, Guard, KnownVersion, Record, SessionState
-
-T = TypeVar("T")
 
 
 class Fault(Enum):
@@ -30,7 +27,7 @@ class FaultyStore:
         self.read_faults: list[Fault] = []
         self.before_loss: Callable[[], Awaitable[None]] | None = None
 
-    async def _with(self, faults: list[Fault], operation: Awaitable[T]) -> T:
+    async def _with[T](self, faults: list[Fault], operation: Awaitable[T]) -> T:
         fault = faults.pop(0) if faults else Fault.NONE
         if fault is Fault.REQUEST_LOST:
             operation.close()  # type: ignore[attr-defined]

@@ -42,7 +42,7 @@ def check(tmp_path):
                 with case.stack:
                     try:
                         RULES[name].check(case)
-                    except (AssertionError, Refused):
+                    except AssertionError, Refused:
                         if not is_exception:
                             raise
                     else:

@@ -10,7 +10,7 @@ import asyncio
 import random
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from metadata.ledgers import LedgerState
 from tests.sim.config import PlannedFault
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from tests.sim.processes import BookieProcess, Process
     from tests.sim.world import World
 
-P = TypeVar("P", bound="Process")
 FAULTS_MIN = 3
 
 
@@ -77,7 +76,7 @@ class FaultInjector(DiskFaults, MetadataFaults, ObjectFaults):
         self._world.loop.after(fault.lasts_s, end)
 
     # --- targets ----------------------------------------------------------------------------
-    def _one(self, processes: Sequence[P]) -> P | None:
+    def _one[P: Process](self, processes: Sequence[P]) -> P | None:
         running = [process for process in processes if process.running]
         return self._chance.choice(running) if running else None
 

@@ -227,7 +227,7 @@ class SimLoop(asyncio.AbstractEventLoop):
                 self.steps += 1
                 try:
                     handle._context.run(callback, *handle._args)
-                except (SystemExit, KeyboardInterrupt, SimulationError):
+                except SystemExit, KeyboardInterrupt, SimulationError:
                     raise
                 except BaseException as error:
                     frames = traceback.extract_tb(error.__traceback__)[-3:]

@@ -871,7 +871,7 @@ CATALOG: tuple[Mutant, ...] = (
         "a merge drops tombstones of messages that are in other runs",
         (
             "broker/topic/schedule/compaction.py",
-            "            for mark in map(ScheduleMark, dues_ms, sequences):\n",
+            "            for mark in map(ScheduleMark, dues_ms, sequences, strict=False):\n",
             "            for mark in map(ScheduleMark, dues_ms[:0], sequences):\n",
         ),
         workload="cluster",

@@ -16,11 +16,10 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.sim.mutant_catalog import Mutant
 
-AnyMutant = TypeVar("AnyMutant", bound=Mutant)
 WITHOUT_EFFECT = ("*.pyc", "test_*.py", "mutant_seeds.json")
 """The files of a copy that cannot change what a seed does."""
 
@@ -51,7 +50,7 @@ def add_options(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--restart", action="store_true", help="ignore the earlier results")
 
 
-def choose(catalog: Sequence[AnyMutant], only: str) -> list[AnyMutant]:
+def choose[AnyMutant: Mutant](catalog: Sequence[AnyMutant], only: str) -> list[AnyMutant]:
     parts = only.split(",")
     for part in parts:
         if not any(part in mutant.name for mutant in catalog):
@@ -91,7 +90,7 @@ class MutantRun:
     options: argparse.Namespace
     verdicts: dict[str, Verdict] = field(default_factory=dict)
 
-    def results(
+    def results[AnyMutant: Mutant](
         self, mutants: Sequence[AnyMutant], search: Callable[[AnyMutant], Verdict]
     ) -> Iterator[tuple[str, Verdict]]:
         """Print and yield each name with its verdict, beginning with those that still count."""
@@ -118,7 +117,7 @@ class MutantRun:
             update_json(self.progress_file, name, result)
             yield self._note(name, verdict)
 
-    def _search_all(
+    def _search_all[AnyMutant: Mutant](
         self, mutants: Sequence[AnyMutant], search: Callable[[AnyMutant], Verdict]
     ) -> Iterator[tuple[str, Verdict]]:
         deadline_s = time.monotonic() + 60 * self.options.minutes

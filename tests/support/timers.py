@@ -8,12 +8,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import Any
 
 from bookie.settings import BookieSettings
 from broker.settings import BrokerSettings
-
-Settings = TypeVar("Settings", BrokerSettings, BookieSettings)
 
 HOUR_S = 3_600
 DAY_S = 24 * HOUR_S
@@ -36,7 +34,9 @@ TIMERS = {
 }
 
 
-def without_default_timers(settings: Settings) -> Settings:
+def without_default_timers[Settings: (BrokerSettings, BookieSettings)](
+    settings: Settings,
+) -> Settings:
     """Raise each timer that still has its default to an hour or more."""
     defaults = type(settings)("any")
     for path, off_s in TIMERS[type(settings)].items():

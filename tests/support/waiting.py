@@ -108,7 +108,7 @@ def _is_awaited(value: object, expected: object) -> bool:
 def _source_of(condition: Callable[[], Any]) -> str:
     try:
         return f"`{' '.join(inspect.getsource(condition).split())}`"
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return repr(condition)
 
 

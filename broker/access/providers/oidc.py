@@ -16,7 +16,6 @@ from broker.settings import AuthenticationLimits, OidcSettings
 from magnetar.authentication import AuthenticationToken
 from magnetar.concurrency.real_threads import in_thread
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidArgument, MagnetarError
 from magnetar.identity import Credentials, Identity
 from magnetar.runtime.clock import Clock
@@ -84,7 +83,7 @@ class OidcProvider:
     async def identify(self, credentials: Credentials) -> Identity:
         if self._keys and self._clock.monotonic_s() >= self._began_s + self._limits.jwks_refresh_s:
             try:
-                async with timeout_after(self._limits.timeout_s / 2):
+                async with asyncio.timeout(self._limits.timeout_s / 2):
                     await self._refresh()
             except (TimeoutError, MagnetarError) as error:
                 _log.warning("keeping the last keys of %s: %r", self._issuer, error)

@@ -19,7 +19,6 @@ from ledger.driver import LedgerStore
 from ledger.quorum import Quorums
 from ledger.topic_record import Grant
 from ledger.warm_start import WarmStart
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound, ResourceInUse
 from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
@@ -99,7 +98,7 @@ class Arrivals:
         grant = Grant(record.owner.epoch + 1 if record.owner else 1, record, version)
         warm = WarmStart(grant)
         with suppress(TimeoutError):  # the rest is done when the topic is loaded
-            async with timeout_after(self._limits.call_timeout_s / 2):
+            async with asyncio.timeout(self._limits.call_timeout_s / 2):
                 await warm.prepare(record, self._ledgers, quorums)
         return grant, warm
 
@@ -124,7 +123,7 @@ class Arrivals:
                     if owner is not None and owner.broker_id == self._broker_id:
                         await self._registry.obtain(name)
                     return
-                except (NotFound, InvalidArgument):
+                except NotFound, InvalidArgument:
                     return  # deleted, or a partitioned topic has its name now
                 except MagnetarError as error:
                     _log.info("%s is not loaded yet, trying again: %s", name, error)

@@ -22,7 +22,6 @@ from broker.cluster.ownership.placement import Placement
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.settings import BrokerSettings
 from magnetar.admin.values import BrokerLoad
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, NotOwner, ResourceInUse, ResourceNotFound
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock
@@ -113,7 +112,7 @@ class Balancer:
         if not self._limits.stop_s or not self._has_successor():
             return
         try:
-            async with timeout_after(self._limits.stop_s):
+            async with asyncio.timeout(self._limits.stop_s):
                 await self._membership.set_draining(True)
                 for _ in range(LEAVING_PASSES):
                     with acting_as(SYSTEM):
@@ -178,7 +177,7 @@ class Balancer:
         await self._membership.set_draining(draining)
         self._evict_now.set()
         with suppress(TimeoutError):
-            async with timeout_after(self._limits.call_timeout_s / 2):
+            async with asyncio.timeout(self._limits.call_timeout_s / 2):
                 while draining and self._topics_left():
                     await self._clock.sleep(POLL_INTERVAL_S)
         return self._topics_left()
@@ -206,7 +205,7 @@ class Balancer:
     async def _wait_for_successor(self) -> bool:
         """Return whether there is one. The cached list may lack a broker that has just resumed."""
         with suppress(TimeoutError):
-            async with timeout_after(self._limits.call_timeout_s / 4):
+            async with asyncio.timeout(self._limits.call_timeout_s / 4):
                 while not self._has_successor():
                     await self._clock.sleep(POLL_INTERVAL_S)
         return self._has_successor()
@@ -214,7 +213,7 @@ class Balancer:
     async def _evict_forever(self) -> None:
         while True:
             with suppress(TimeoutError):
-                async with timeout_after(self._limits.interval_s):
+                async with asyncio.timeout(self._limits.interval_s):
                     await self._evict_now.wait()
             self._evict_now.clear()
             self._busy.measure()

@@ -22,7 +22,6 @@ from broker.settings import BalanceLimits
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, ResourceInUse
 from magnetar.runtime.clock import Clock
@@ -85,7 +84,7 @@ class HandOffs:
             topic.state.checkpoint(lambda _error: None)  # keeps the checkpoint at closing small
         if topic.state.snapshots.outgrew(REPLAYED_BYTES):
             with suppress(TimeoutError):
-                async with timeout_after(self._limits.call_timeout_s):
+                async with asyncio.timeout(self._limits.call_timeout_s):
                     await topic.state.compact()
         await self._connect(target).expect(topic.name)
         await all_done(
@@ -109,7 +108,7 @@ class HandOffs:
         subscription.recall()
         shared = len(subscription.consumers) + len(subscription.absences) > 1
         with suppress(TimeoutError, MagnetarError):  # closing finds a failed log too
-            async with timeout_after(self._limits.settle_s if shared else ROUND_TRIPS_S):
+            async with asyncio.timeout(self._limits.settle_s if shared else ROUND_TRIPS_S):
                 while subscription.view.messages_in_flight:
                     await self._clock.sleep(POLL_INTERVAL_S)
                 await subscription.flushed()

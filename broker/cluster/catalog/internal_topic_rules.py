@@ -5,6 +5,7 @@ The rules hold for every caller, with or without access control.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
@@ -22,7 +23,6 @@ from broker.api.internal_topics import (
     stores_state,
 )
 from broker.cluster.catalog.topic_catalog import TopicCatalog
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidTopicName, MagnetarError, OperationTimeout, TopicNotFound
 from magnetar.topic import TopicName
 from tenants.resolver import PolicyResolver
@@ -153,7 +153,7 @@ class InternalTopicRules:
         if await self._catalog.find(TopicName.parse(f"{namespace}/{TOPOLOGY_TOPIC}")) is None:
             return set()
         try:
-            async with timeout_after(TOPOLOGY_TIMEOUT_S):
+            async with asyncio.timeout(TOPOLOGY_TIMEOUT_S):
                 return await self._delayed_topics(namespace)
         except TimeoutError:
             raise OperationTimeout(

@@ -19,7 +19,6 @@ from broker.api.topic_pattern import TopicPattern
 from broker.cluster.catalog.internal_topic_rules import InternalTopicRules
 from broker.cluster.catalog.topic_catalog import TopicCatalog
 from broker.settings import BrokerLimits
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidArgument, MetadataError
 from magnetar.runtime.clock import Clock, yield_to_loop
 from magnetar.topic import TopicName
@@ -193,7 +192,7 @@ class NamespaceWatch:
     async def _follow(self) -> None:
         while True:
             try:
-                async with timeout_after(self._limits.relist_interval_s):
+                async with asyncio.timeout(self._limits.relist_interval_s):
                     await self._stale.wait()
             except TimeoutError:
                 self._list_again = bool(self._patterns)

@@ -14,7 +14,6 @@ from cachetools import TTLCache
 
 from broker.peers.directory import CALL_S
 from broker.topic.replication.link import Dialer, TopicShape
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -76,7 +75,7 @@ class PeerTopics:
 
         async def create(peer: str) -> None:
             try:
-                async with timeout_after(CALL_S):
+                async with asyncio.timeout(CALL_S):
                     await self._dialer.create_topic(peer, shape)
             except (MagnetarError, TimeoutError) as error:
                 _log.info("replication will create %s at %s later: %r", shape.name, peer, error)

@@ -482,7 +482,7 @@ class TopicCatalog:
             # If a partition was created before the mark, the scan finishes this deletion.
             if not await self._has_partitions(name):
                 await self.forget_topic(name)
-        except (NotFound, TopicNotFound):
+        except NotFound, TopicNotFound:
             pass
         return True
 

@@ -182,7 +182,7 @@ class TopicDeletion:
             )
         try:
             await self._topics.delete(record.name, version)
-        except (NotFound, BadVersion):
+        except NotFound, BadVersion:
             return  # another broker finished it
         _log.info("deleted %s and its %d ledgers", record.name, len(ledgers))
         await self._catalog.notify_deleted(name)

@@ -29,7 +29,6 @@ from broker.cluster.ownership.takeover_limiter import TakeoverLimiter
 from broker.settings import BrokerLimits
 from magnetar.concurrency.batched_calls import BatchedCalls
 from magnetar.concurrency.shared_calls import SharedCalls
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, MagnetarError, NotFound, NotOwner
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Address
@@ -322,7 +321,7 @@ class Ownership:
             is_old |= last.at_s < since_s and self._probes_paid_s < now_s + PROBE_KEPT_S
         if is_old and (probe or result is ProbeResult.REFUSED):
             try:
-                async with timeout_after(REFUSAL_TIMEOUT_S):
+                async with asyncio.timeout(REFUSAL_TIMEOUT_S):
                     result = await self.probe(broker)
             except TimeoutError:
                 result = self._remember(broker, ProbeResult.SILENT)
@@ -389,7 +388,7 @@ class Ownership:
         successor, owner_address = route
         taken: list[str] = []
         try:
-            async with timeout_after(DELEGATION_TIMEOUT_S):
+            async with asyncio.timeout(DELEGATION_TIMEOUT_S):
                 last = self._recent_probe(successor)
                 result = last.result if last else await self.probe(successor)
                 if result is ProbeResult.REFUSED:

@@ -17,7 +17,6 @@ from broker.cluster.ownership.ownership import Ownership
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.topic.replication.replica import Site
 from broker.topic.replication.routes import routes_of
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, NotOwner
 from magnetar.runtime.clock import yield_to_loop
@@ -74,7 +73,7 @@ class ReplicationScanner:
             except MagnetarError as error:
                 _log.info("scanning for replicated topics was postponed: %s", error)
             with suppress(TimeoutError):
-                async with timeout_after(self._site.limits.replication.scan_interval_s):
+                async with asyncio.timeout(self._site.limits.replication.scan_interval_s):
                     await self._soon.wait()
 
     async def scan(self) -> None:

@@ -21,7 +21,6 @@ from broker.cluster.ownership.ownership import Ownership, preferred
 from broker.cluster.ownership.topic_registry import TopicRegistry
 from broker.cluster.ownership.topic_scanner import Visit
 from broker.settings import BrokerLimits
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError, NotFound
 from magnetar.ids import LedgerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -106,7 +105,7 @@ class ScheduleScanner:
             except Exception:
                 _log.exception("checking delayed messages of unloaded topics failed")
             try:
-                async with timeout_after(self._limits.schedule_scan_interval_s):
+                async with asyncio.timeout(self._limits.schedule_scan_interval_s):
                     await self._soon.wait()
             except TimeoutError:
                 continue
@@ -195,7 +194,7 @@ class ScheduleScanner:
             return
         try:
             record = await self._topics.peek(name)
-        except (NotFound, InvalidArgument):  # deleted; or a partitioned topic has its name now
+        except NotFound, InvalidArgument:  # deleted; or a partitioned topic has its name now
             await self._forget(name, marks)
             return
         if not record.has_schedule:

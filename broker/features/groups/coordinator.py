@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from broker.api.internal_topics import GROUP_TOPICS
 from broker.api.requests import NotServing, TopicDescription
@@ -69,7 +69,6 @@ MAX_METADATA_BYTES: Final = 4_096
 EXPIRY_INTERVAL_MS: Final = 600_000
 """How often unused groups and offsets are deleted, unless a tenth of their retention is less."""
 
-AnyGroup = TypeVar("AnyGroup", bound=Group | AssignedGroup)
 
 _log = logging.getLogger(__name__)
 
@@ -339,7 +338,9 @@ class Coordinator:
         return self._classic(self._store.groups.get(name) or GroupStored(name))
 
     @contextmanager
-    def _changing(self, name: str, group: AnyGroup) -> Iterator[AnyGroup]:
+    def _changing[AnyGroup: Group | AssignedGroup](
+        self, name: str, group: AnyGroup
+    ) -> Iterator[AnyGroup]:
         """Yield a group. Afterwards, convert it back if that is due, and set its timer."""
         self._groups[name] = group
         try:

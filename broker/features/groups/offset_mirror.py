@@ -26,7 +26,6 @@ from broker.features.groups.coordinator import Coordinator, topic_of
 from broker.features.groups.feature import Groups
 from broker.features.groups.offsets_topic import OffsetsTopic
 from broker.topic.topic import Topic
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, OperationTimeout, TopicNotFound
 from magnetar.runtime.clock import Clock
@@ -123,7 +122,7 @@ class OffsetMirror:
             if not (commits := await coordinator.unmirrored()):
                 return
             copied = await self._copy(topic, commits)
-            async with timeout_after(2 * TIMEOUT_S):
+            async with asyncio.timeout(2 * TIMEOUT_S):
                 await self._offsets_topic.publish(topic, copied)
             coordinator.mirrored(copied)
             if len(copied) < len(commits):
@@ -152,7 +151,7 @@ class OffsetMirror:
             own = [one for name in topics for one in by_topic[name] if one not in copied]
             for start in range(0, len(own), OFFSETS_PER_CALL):
                 some = own[start : start + OFFSETS_PER_CALL]
-                async with timeout_after(2 * TIMEOUT_S):
+                async with asyncio.timeout(2 * TIMEOUT_S):
                     done = await receive(some)
                 copied.update((some[index], None) for index in done)
 
@@ -171,7 +170,7 @@ class OffsetMirror:
                 stored.append(index)
 
         with suppress(TimeoutError):
-            async with timeout_after(TIMEOUT_S):
+            async with asyncio.timeout(TIMEOUT_S):
                 await all_done(store(*pair) for pair in enumerate(offsets))
         return stored
 

@@ -24,7 +24,6 @@ from broker.topic.state.cursor import full_mask
 from broker.topic.subscriptions.subscription import Subscription
 from broker.topic.topic import Topic
 from ledger.position import Position
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.ids import EntryId, LedgerId
 from magnetar.runtime.clock import Clock
@@ -122,7 +121,7 @@ class Demand:
                 one.session.whole_entries = not self.is_exact
                 one.session.add_permits(self.records_left)
             with suppress(TimeoutError):
-                async with timeout_after(wait_s):
+                async with asyncio.timeout(wait_s):
                     await self.met.wait()
         finally:
             for one in consumers:

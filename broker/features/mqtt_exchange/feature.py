@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Iterator
 from contextlib import suppress
@@ -20,7 +21,6 @@ from broker.topic.on_done import done
 from broker.topic.retention.holds import Hold, HoldKind
 from broker.topic.state.replication_state import ReplicationState
 from broker.topic.topic import Topic
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.mqtt_filters import DEFAULT_TOPIC, JOINED_EXCHANGE
 
@@ -109,7 +109,7 @@ class MqttExchange(TopicFeature):
         """Store the position after the copies in flight, so that the next owner repeats none."""
         if self._forwarder is not None:
             with suppress(TimeoutError, MagnetarError):
-                async with timeout_after(HAND_OFF_TIMEOUT_S):
+                async with asyncio.timeout(HAND_OFF_TIMEOUT_S):
                     await self._forwarder.finish()
                     await self.confirm_ownership()
 

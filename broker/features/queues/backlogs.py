@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.features.queues.context import QueueContext, future_of
 from broker.features.queues.routing.message import Message
@@ -27,7 +27,6 @@ MAX_WAITING_BYTES: Final = 16 << 20
 RETRY_S: Final = 1.0
 _NO_ROOM: Final = (BacklogQuotaExceeded, MessageTooLarge)
 
-Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _drops = LogThrottle()
@@ -89,7 +88,7 @@ class QueueBacklogs:
         while self._waiting_bytes >= MAX_WAITING_BYTES:
             await self._has_room.wait()
 
-    async def retry(self, attempt: Callable[[], Awaitable[Result]]) -> Result:
+    async def retry[Result](self, attempt: Callable[[], Awaitable[Result]]) -> Result:
         """Repeat a step that prepares copies until it succeeds. Its error is the `problem`."""
         while True:
             try:

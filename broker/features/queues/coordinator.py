@@ -35,7 +35,6 @@ from broker.features.queues.routing.values import (
 )
 from magnetar.abridge import quoted
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
@@ -341,7 +340,7 @@ class TopologyCoordinator:
         reconnects to load it (T11).
         """
         try:
-            async with timeout_after(CHECK_TIMEOUT_S):
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
                 await self._owners.load_mqtt_topic(self._namespace)
         except (MagnetarError, TimeoutError) as error:
             _log.info("%s: cannot load the topic of MQTT: %r", self._namespace, error)
@@ -363,7 +362,7 @@ class TopologyCoordinator:
     async def _check(self, queues: Iterable[Queue]) -> None:
         for queue in queues:
             try:
-                async with timeout_after(CHECK_TIMEOUT_S):
+                async with asyncio.timeout(CHECK_TIMEOUT_S):
                     await self._delete_queue(queue, Conditions(if_missing=True))
             except (MagnetarError, TimeoutError) as error:
                 _log.info("%s: cannot check queue %r: %r", self._namespace, queue.name, error)

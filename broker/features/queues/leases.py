@@ -6,6 +6,7 @@ has applied it or has lost its lease (Q2).
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,7 +18,6 @@ from broker.cluster.links.session import LinkSession
 from broker.features.queues.records import LeasesChanged, QueueRecord, QueueStore, encode_change
 from broker.features.queues.routing.values import Change
 from broker.topic.on_done import OnDone, done
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import Clock
@@ -140,7 +140,7 @@ class Leases:
             if (left_s := max([self._earlier_end_s, *behind]) - clock.monotonic_s()) <= 0:
                 return
             with suppress(TimeoutError):
-                async with timeout_after(left_s):
+                async with asyncio.timeout(left_s):
                     await self._applied.wait()
 
     def end_sessions(self, error: MagnetarError) -> None:

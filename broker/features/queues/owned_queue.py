@@ -26,7 +26,6 @@ from broker.topic.subscriptions.queue_operations import QueueOperations
 from broker.topic.subscriptions.subscription import QueueOverrides, Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.abridge import quoted
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
 from serverlib.runtime.cycles import free_when_unused
@@ -462,7 +461,7 @@ class OwnedQueue:
             took_s = clock.monotonic_s() - began_s
             await clock.sleep(pause_s := min(max(PAUSE_PER_SCAN * took_s, MIN_PAUSE_S), RETRY_S))
             with suppress(TimeoutError):
-                async with timeout_after(None if wait_s is None else wait_s - pause_s):
+                async with asyncio.timeout(None if wait_s is None else wait_s - pause_s):
                     await self._woken.wait()
 
     async def _expire_messages(self) -> float | None:

@@ -7,6 +7,7 @@ an owner does not respond. Those that name an exchange or a queue may raise Reso
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -65,7 +66,6 @@ from broker.features.queues.routing.values import (
 from broker.topic.on_done import OnDone, done
 from magnetar.abridge import quoted
 from magnetar.admin.topic_values import TopicStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     InvalidArgument,
@@ -115,7 +115,7 @@ class ExchangeRequests:
         """Limit the time of requests to owners, and report a deleted queue as not found."""
         self._context.membership.check_serving()
         try:
-            async with timeout_after(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s):
                 yield
         except TimeoutError:
             raise OperationTimeout(
@@ -165,7 +165,7 @@ class ExchangeRequests:
     async def _queue_of(self, topic: TopicName) -> Queue | None:
         namespace = f"{topic.tenant}/{topic.namespace}"
         try:
-            async with timeout_after(FIND_TIMEOUT_S):
+            async with asyncio.timeout(FIND_TIMEOUT_S):
                 queues = (await self._declared(namespace)).queues
         except TimeoutError:
             raise ConnectionFailed(
@@ -420,7 +420,7 @@ class ExchangeRequests:
                     return await self._declare(namespace, wanted)
                 except NamespaceNotFound:
                     raise
-                except (QueueDeleted, TopicNotFound):
+                except QueueDeleted, TopicNotFound:
                     await self._clock.sleep(RETRY_S)
 
     async def _declare(self, namespace: str, wanted: Queue) -> QueueCounts:

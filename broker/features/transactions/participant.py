@@ -144,7 +144,7 @@ class Participant:
                 )
             epoch = cumulative.abort_epoch if cumulative else 0
             records = acknowledgements.records_for(transaction, subscription, entries, last, epoch)
-        except (TransactionAborted, TransactionConflict):
+        except TransactionAborted, TransactionConflict:
             await self._host.write_checkpoint()  # another owner may know better
             raise
         limit = self._context.limits.max_acknowledged_entries

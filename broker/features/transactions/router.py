@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,7 +15,6 @@ from broker.cluster.leaders import Leaders
 from broker.cluster.owner_calls import call_owners
 from broker.features.transactions.api import Action, Step, StepResult
 from broker.features.transactions.feature import Transactions
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError, OperationTimeout
 from magnetar.topic import TopicName
@@ -50,11 +50,11 @@ class TransactionRouter:
             if owner.broker_id == self._broker_id:
                 results.update(await self.receive(step, own))
             else:
-                async with timeout_after(_timeout_s(step) + 1):
+                async with asyncio.timeout(_timeout_s(step) + 1):
                     results.update(await self._send(owner, step, own))
 
         with acting_as(SYSTEM), suppress(TimeoutError):
-            async with timeout_after(_timeout_s(step) + 1 + TAKEOVER_S):
+            async with asyncio.timeout(_timeout_s(step) + 1 + TAKEOVER_S):
                 results.update(await call_owners(self._leaders, [*results], call))
         return results
 
@@ -72,7 +72,7 @@ class TransactionRouter:
                     free_when_unused(error)
 
         with suppress(TimeoutError):
-            async with timeout_after(_timeout_s(step)):
+            async with asyncio.timeout(_timeout_s(step)):
                 await all_done(work() for _ in range(min(len(results), MAX_CONCURRENT)))
         return results
 

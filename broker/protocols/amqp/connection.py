@@ -27,7 +27,6 @@ from broker.protocols.amqp.methods import (
 )
 from broker.protocols.handler import HandlerContext
 from broker.protocols.tcp_port import OpenConnection, ReadBuffer
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from serverlib.runtime.cycles import free_when_unused
@@ -155,7 +154,7 @@ class AmqpConnection(asyncio.Protocol):
     async def _serve(self) -> None:
         client = self._client
         try:
-            async with timeout_after(client.limits.login_timeout_s) as self._limit:
+            async with asyncio.timeout(client.limits.login_timeout_s) as self._limit:
                 await self._open()
                 if self._failure is None and not self._is_lost:
                     self._limit.reschedule(None)
@@ -164,7 +163,7 @@ class AmqpConnection(asyncio.Protocol):
                     await self._handle_frames()
                 finally:
                     beating.cancel()
-        except (_Disconnected, TimeoutError):
+        except _Disconnected, TimeoutError:
             pass
         except MagnetarError as error:
             self._failure = self._failure or error
@@ -212,7 +211,7 @@ class AmqpConnection(asyncio.Protocol):
         if _closings.should_log(client.address.host):
             _log.info("closing the connection of AMQP client %s: %s", client.address, error)
         with suppress(TimeoutError, MagnetarError):  # so that the client gets its confirms
-            async with timeout_after(CLOSE_TIMEOUT_S / 3):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S / 3):
                 for channel in [*self._channels.values()]:
                     await channel.publishing.stored()
         if deletions := self._release():  # the client may reconnect, and declare them again
@@ -221,7 +220,7 @@ class AmqpConnection(asyncio.Protocol):
         client.send(0, Method.CONNECTION_CLOSE, code, text, *ids)
         ends = Method.CONNECTION_CLOSE.prefix, Method.CONNECTION_CLOSE_OK.prefix
         with suppress(TimeoutError, MagnetarError, _Disconnected):
-            async with timeout_after(CLOSE_TIMEOUT_S):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 while (found := await self._next_frame())[1] or found[2][:4] not in ends:
                     await yield_to_loop()
                 if found[2][:4] == Method.CONNECTION_CLOSE.prefix:

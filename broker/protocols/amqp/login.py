@@ -84,7 +84,7 @@ async def shake_hands(
         client.max_message_bytes = await client.requests.open_namespace(
             client.principal, client.namespace
         )
-    except (InvalidArgument, TopicNotFound):
+    except InvalidArgument, TopicNotFound:
         refusal = Refusal(
             Code.NOT_ALLOWED,
             f"vhost {quoted(host)} not found; use / or TENANT/NAMESPACE of an existing namespace",

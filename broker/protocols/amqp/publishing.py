@@ -28,7 +28,6 @@ from broker.protocols.amqp.methods import (
 )
 from broker.service.administration.queues.exchanges import routing_resource
 from magnetar.abridge import quoted
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError
 
 BLOCKED_AFTER_S: Final = 2.0
@@ -286,7 +285,7 @@ class Publishing:
             return await client.requests.route(client.namespace, message, is_mandatory=is_mandatory)
 
         with suppress(TimeoutError):
-            async with timeout_after(BLOCKED_AFTER_S):
+            async with asyncio.timeout(BLOCKED_AFTER_S):
                 return await route()
         if not client.supports("connection.blocked"):
             return await route()

@@ -6,7 +6,7 @@ import heapq
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
 from dataclasses import dataclass
 from operator import itemgetter
-from typing import Final, Generic, TypeVar, cast
+from typing import Final, cast
 
 from prometheus_client.core import Metric
 
@@ -42,7 +42,6 @@ _DEAD_LETTERS: Final = "topic_dead_letter_messages"
 _OF_KIND: Final = "backlog_messages"
 _UNATTENDED_OF_KIND: Final = "backlog_without_consumers_messages"
 
-Source = TypeVar("Source")
 Labels = tuple[str, ...]
 
 
@@ -55,7 +54,7 @@ class Series:
 
 
 @dataclass(frozen=True, slots=True)
-class _Line(Generic[Source]):
+class _Line[Source]:
     text: str
     read: Callable[[Source], float | Histogram]
 
@@ -399,7 +398,9 @@ def subscription_label(name: str) -> str:
     return f"{group_of(name)} ({member_of(name)})" if member_of(name) else name
 
 
-def _read(lines: Mapping[str, _Line[Source]], sources: Mapping[Labels, Source]) -> dict[str, Value]:
+def _read[Source](
+    lines: Mapping[str, _Line[Source]], sources: Mapping[Labels, Source]
+) -> dict[str, Value]:
     return {
         name: {labels: line.read(source) for labels, source in sources.items()}
         for name, line in lines.items()

@@ -205,7 +205,7 @@ def parse_request(frame: bytes) -> tuple[Header, Any]:
         header = tuple.__new__(Header, (api, version, correlation_id, client_id))  # faster
         if is_flexible := header.is_flexible:
             at = _after_tags(frame, at) if frame[at] else at + 1
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise InvalidFrame("invalid request: its header is truncated") from None
     request = None
     if api is PRODUCE and version == produce_codec.VERSION:

@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, suppress
 from hashlib import blake2b
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from broker.access.audit import audited
 from broker.access.rules import LOOKUP, PRODUCE, Resource
@@ -27,7 +27,6 @@ from broker.service.administration.operations import AdministrationApi
 from broker.service.administration.requests import AuditEntry
 from ledger.offload.waiting import ColdReads
 from magnetar.abridge import quoted
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
@@ -46,9 +45,6 @@ LOAD_TIMEOUT_S: Final = 5.0
 """How long a request waits for its partitions. Their loads continue, and the client retries."""
 
 _NAME: Final = re.compile(rf"[-.\w]{{1,{MAX_NAME_CHARACTERS}}}", re.ASCII)
-
-Key = TypeVar("Key")
-Result = TypeVar("Result")
 
 
 def is_visible(name: TopicName) -> bool:
@@ -199,7 +195,7 @@ class Client:
             task.cancel()
 
 
-async def concurrently(
+async def concurrently[Key, Result](
     keys: Collection[Key],
     work: Callable[[Key], Awaitable[Result]],
     timeout_s: float = LOAD_TIMEOUT_S,
@@ -221,6 +217,6 @@ async def concurrently(
 
     if results:
         with suppress(TimeoutError):
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 await all_done(run() for _ in range(min(len(results), MAX_CONCURRENT)))
     return results

@@ -14,7 +14,7 @@ from functools import cache
 from itertools import groupby, starmap
 from operator import attrgetter, itemgetter
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 from magnetar.errors import InvalidFrame
 from magnetar.varint import varint
@@ -29,8 +29,6 @@ NOT_PROVIDED: Final = -(1 << 31)
 _INT8: Final = struct.Struct(">b")
 _INT16: Final = struct.Struct(">h")
 _INT32: Final = struct.Struct(">i")
-
-Message = TypeVar("Message")
 
 
 @dataclass(frozen=True)
@@ -112,7 +110,7 @@ class Reader:
 Parts = list[bytes | memoryview]
 
 
-class EncodedItems(list[Message]):
+class EncodedItems[Message](list[Message]):
     """An array whose items are encoded as they are added, so that this can take several turns."""
 
     def __init__(self, version: int, *, flexible: bool) -> None:
@@ -143,7 +141,7 @@ class _Codec(NamedTuple):
     """Reads this many items at once, or returns None if they must be read one by one."""
 
 
-def decode(kind: type[Message], version: int, flexible: bool, reader: Reader) -> Message:
+def decode[Message](kind: type[Message], version: int, flexible: bool, reader: Reader) -> Message:
     """Read a message. Raises InvalidFrame."""
     try:
         message: Message = _codec(kind, version, flexible).read(reader)

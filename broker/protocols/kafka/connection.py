@@ -57,7 +57,6 @@ from broker.protocols.tcp_port import (
     register,
 )
 from broker.topic.memory.share import Account
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     AlreadyClosed,
@@ -254,7 +253,7 @@ class KafkaConnection(asyncio.Protocol):
         limits = self._limits
         try:
             self._must_finish = True
-            async with timeout_after(limits.login_timeout_s):
+            async with asyncio.timeout(limits.login_timeout_s):
                 await self._login.start()
                 while not self._login.is_done:
                     await self._handle_next()

@@ -37,7 +37,6 @@ from broker.topic.fetching.fetcher import Fetcher
 from broker.topic.memory.read_ahead import MIN_READ_BYTES
 from broker.topic.memory.share import Account
 from ledger.offload.waiting import ColdReads, StillLoading, limited_wait
-from magnetar.concurrency.timeouts import timeout_at
 from magnetar.errors import InvalidFrame, Unauthorized
 from magnetar.runtime.clock import yield_to_loop
 from tenants.acl_index import DESCRIBE
@@ -166,7 +165,7 @@ class Fetch:
                 ready.reads[read] = None
         try:
             with suppress(TimeoutError):
-                async with timeout_at(deadline_s + READ_TIMEOUT_S) as timeout:
+                async with asyncio.timeout_at(deadline_s + READ_TIMEOUT_S) as timeout:
                     while True:
                         retry_s = loop.time() + await self._read_ready()
                         end_s, is_complete = deadline_s, self._is_complete
@@ -176,7 +175,7 @@ class Fetch:
                             break
                         self.has_waited = True
                         with suppress(TimeoutError):
-                            async with timeout_at(min(retry_s, end_s)):
+                            async with asyncio.timeout_at(min(retry_s, end_s)):
                                 await ready.event.wait()
         finally:
             self._memory.set(0)

@@ -42,7 +42,6 @@ from broker.topic.publishing.strict_ids import (
     predates_restore,
     strict_range,
 )
-from magnetar.concurrency.timeouts import timeout_after, timeout_at
 from magnetar.entry import EntryHeader, with_transaction
 from magnetar.entry.kafka import TRANSACTIONAL, BatchHeader, records_of
 from magnetar.errors import (
@@ -157,7 +156,7 @@ class Producers:
             producer = self.open.get(result.key) if isinstance(result, Batch) else None
             if producer is not None and producer.session.held:
                 with suppress(*FAILURES):
-                    async with timeout_after(MAX_HOLD_S):
+                    async with asyncio.timeout(MAX_HOLD_S):
                         await producer.session.ready()
         for result in results:
             if result.error:  # closing the connection makes the client refresh its metadata
@@ -346,7 +345,7 @@ class Producers:
         producer.is_idle = False
         if is_congested := session.congested:  # the request has waited for memory as a whole
             with suppress(TimeoutError):
-                async with timeout_at(deadline_s):
+                async with asyncio.timeout_at(deadline_s):
                     await session.ready()
             is_congested = session.congested
         if session.closed or is_congested or (is_far_in_debt and session.rate_debt_s):

@@ -68,7 +68,7 @@ def decode_request(frame: bytes, at: int) -> ProduceRequest | None:
             if frame[at]:
                 return None
             at += 1
-    except (IndexError, struct.error, UnicodeDecodeError):
+    except IndexError, struct.error, UnicodeDecodeError:
         return None
     if frame[at:] != _NO_TAGS:
         return None

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.access.rules import CONSUME, Resource
 from broker.api.refusal import Refusal
@@ -52,7 +52,6 @@ _OUTCOMES: Final = (Outcome.REJECT, Outcome.ACCEPT, Outcome.RELEASE, Outcome.REJ
 Key = tuple[bytes, int]
 """A topic's id, and a partition's index."""
 Request = wire.ShareFetchRequest | wire.ShareAcknowledgeRequest
-Result = TypeVar("Result")
 
 
 @dataclass(slots=True)
@@ -343,7 +342,7 @@ def _partitions(request: Request) -> Iterator[tuple[Key, wire.SharePartition]]:
     return (((x.topic_id, one.index), one) for x in request.topics for one in x.partitions)
 
 
-def _by_topic(results: Mapping[Key, Result]) -> dict[bytes, list[Result]]:
+def _by_topic[Result](results: Mapping[Key, Result]) -> dict[bytes, list[Result]]:
     found: dict[bytes, list[Result]] = {}
     for (topic_id, _), one in results.items():
         found.setdefault(topic_id, []).append(one)

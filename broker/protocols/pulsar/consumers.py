@@ -633,7 +633,7 @@ class Consumer:
                 () if is_cumulative else positions,
                 last,
             )
-        except (TransactionAborted, TransactionConflict):
+        except TransactionAborted, TransactionConflict:
             if last is not None:  # unlike the SDK, the client does not return them
                 session.negative(session.in_flight_through(last), 0, ABORTED_REASON, counted=False)
             raise

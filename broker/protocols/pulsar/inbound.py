@@ -140,7 +140,7 @@ def check_batches(
             try:
                 if one is not None:
                     _read_options(one, wall_ms)
-            except (InvalidArgument, NotSupported):
+            except InvalidArgument, NotSupported:
                 results[index] = None
     return results
 

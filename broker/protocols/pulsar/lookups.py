@@ -78,7 +78,7 @@ class Lookups:
             try:
                 found = await self._broker.lookup_with_probe(principal, topic, must_exist=True)
                 address = found.owner_address
-            except (InvalidTopicName, TopicNotFound):
+            except InvalidTopicName, TopicNotFound:
                 # A watcher looks up its pattern as if it were a topic, and any broker can serve it.
                 # A producer or consumer creates the topic, or gets the error, when it opens.
                 address = str(self._broker.address)

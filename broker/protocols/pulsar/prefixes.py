@@ -64,7 +64,7 @@ class Prefixes:
                 return None
             view = Unprefixed(batch)
             ids = view.schema_ids()
-        except (InvalidFrame, NotSupported):  # the conversion reports it
+        except InvalidFrame, NotSupported:  # the conversion reports it
             return None
         if not self._writers.keys() >= {*ids.values()}:
             raise UnknownIds({*ids.values()})

@@ -304,7 +304,7 @@ class Producer:
         try:
             checked = check_batch(batch, self._wall_ms)
             sent = content_of(checked.encode(session.producer_name, None)[0])
-        except (InvalidArgument, NotSupported):
+        except InvalidArgument, NotSupported:
             return  # `_publish` refuses it
         last, delayed = checked.sequence_ids[1], bool(checked.deliver_at_ms)
         transaction_id = transaction_id_of(decode_send(request), checked.metadata)

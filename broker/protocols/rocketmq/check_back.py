@@ -6,6 +6,7 @@ another producer in each round, because a producer without a checker never respo
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from itertools import count
 from typing import Final
@@ -20,7 +21,6 @@ from broker.protocols.rocketmq.errors import OK
 from broker.protocols.rocketmq.handles import Handles
 from broker.protocols.rocketmq.telemetry import WRITE_TIMEOUT_S, Stream, Telemetry
 from broker.service.administration import operations as ops
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
 from magnetar.topic import TopicName
@@ -95,7 +95,7 @@ class CheckBack:
         )
         command = pb.TelemetryCommand(status=OK, recover_orphaned_transaction_command=question)
         try:
-            async with timeout_after(WRITE_TIMEOUT_S if stream in self._telemetry.streams else 0):
+            async with asyncio.timeout(WRITE_TIMEOUT_S if stream in self._telemetry.streams else 0):
                 await stream.outbox.put(command)
         except TimeoutError:  # it is left out for the rest of the round
             streams.remove(stream)

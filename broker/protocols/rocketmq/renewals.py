@@ -14,7 +14,6 @@ from broker.protocols.rocketmq.caller import Caller, Group
 from broker.service.gateway.gateway import Gateway
 from broker.service.gateway.values import MAX_MESSAGES, Overloaded
 from broker.topic.rates.byte_budget import ByteBudget
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import InvalidArgument, MagnetarError, SubscriptionNotFound
 from magnetar.topic import TopicName
@@ -150,7 +149,7 @@ class Renewals:
                 if clock.monotonic_s() - client.seen_s > limits.client_timeout_s:
                     return
                 with suppress(TimeoutError):  # one unreachable owner must not hold up the others
-                    async with timeout_after(period_s):
+                    async with asyncio.timeout(period_s):
                         await all_done(self._renew(client, group) for group in [*client.groups])
         finally:
             self._count(client, -client.count)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import grpc
 from google.protobuf.message import DecodeError, Message
@@ -25,7 +25,6 @@ from broker.protocols.rocketmq.renewals import Renewals
 from broker.protocols.rocketmq.routes import Routes
 from broker.protocols.rocketmq.telemetry import Telemetry
 from magnetar.concurrency.soft_limit import SoftLimit
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
 
 SERVICE: Final = "apache.rocketmq.v2.MessagingService"
@@ -42,7 +41,6 @@ UNSUPPORTED: Final = (
     "SyncLiteSubscription",
 )
 
-Request = TypeVar("Request", bound=Message)
 Method = Callable[[Caller, Any], Awaitable[Message | None]]
 """Takes the caller and gRPC's context, and returns the last response."""
 
@@ -119,10 +117,10 @@ class Service:
         error instead of the response.
         """
         with suppress(TimeoutError):
-            async with timeout_after(self._broker.settings.gateway.timeout_s):
+            async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
                 await context.read()
 
-    def _unary(
+    def _unary[Request: Message](
         self, kind: type[Request], handle: Callable[[Caller, Request], Awaitable[Message]]
     ) -> Method:
         async def method(caller: Caller, context: Any) -> Message:
@@ -130,8 +128,8 @@ class Service:
 
         return method
 
-    async def _request(self, kind: type[Request], context: Any) -> Request:
-        async with timeout_after(self._broker.settings.gateway.timeout_s):
+    async def _request[Request: Message](self, kind: type[Request], context: Any) -> Request:
+        async with asyncio.timeout(self._broker.settings.gateway.timeout_s):
             request = await _read(kind, context)
         if request is None:
             raise InvalidFrame(f"the call has no request; send one {kind.__name__}")
@@ -156,7 +154,7 @@ class Service:
             raise
         try:
             await self.telemetry.serve(caller, entry, read, partial(_write, context))
-        except (asyncio.CancelledError, _Gone, TimeoutError):
+        except asyncio.CancelledError, _Gone, TimeoutError:
             self.renewals.let_expire(caller)
             raise
         # gRPC may report a lost connection as the end of the requests, before it cancels the call.
@@ -175,7 +173,7 @@ async def _refuse(name: str, _caller: Caller, _request: pb.Unread) -> Message:
     raise NotSupported(f"{name} is not supported; use a simple consumer or a push consumer")
 
 
-async def _read(kind: type[Request], context: Any) -> Request | None:
+async def _read[Request: Message](kind: type[Request], context: Any) -> Request | None:
     if not isinstance(frame := await context.read(), bytes):
         return None
     if kind is not pb.SendMessageRequest and len(frame) > MAX_CONTROL_BYTES:

@@ -19,7 +19,6 @@ from broker.protocols.rocketmq.conversion import time_of
 from broker.protocols.rocketmq.errors import OK, Code
 from broker.service.broker import Broker
 from broker.settings import BrokerSettings
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.brokers import ROCKETMQ
@@ -112,7 +111,7 @@ class Telemetry:
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             if not writing.done():  # gRPC cannot finish a call whose write was cancelled
-                async with timeout_after(WRITE_TIMEOUT_S):
+                async with asyncio.timeout(WRITE_TIMEOUT_S):
                     await stream.outbox.put(None)
                     await writing
             if reading.done():

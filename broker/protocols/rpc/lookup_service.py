@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import grpc
 from google.protobuf.message import DecodeError
@@ -25,7 +25,6 @@ REPLY_LINGER_S: Final = 0.02
 """How long a reply waits for others of its call, so that they share a frame."""
 MAX_REQUEST_BYTES: Final = 1 << 20
 
-_Request = TypeVar("_Request", pb.LookupRequest, pb.LookupTopicsRequest)
 
 _log = logging.getLogger(__name__)
 
@@ -135,7 +134,9 @@ async def _write_replies(
         await context.write(pb.LookupTopicsReply(replies=replies).SerializeToString())
 
 
-def _parse(kind: type[_Request], frame: bytes) -> _Request:
+def _parse[Request: (pb.LookupRequest, pb.LookupTopicsRequest)](
+    kind: type[Request], frame: bytes
+) -> Request:
     try:
         return kind.FromString(frame)
     except DecodeError as error:

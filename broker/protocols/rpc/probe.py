@@ -15,7 +15,6 @@ import grpc
 from broker.cluster.ownership.ownership import ProbeResult
 from broker.protocols.rpc.peer_channels import OpenChannel, plain_channel
 from broker.protocols.rpc.relay import SERVICE
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.runtime.network import Address
 from magnetar.wire import broker_pb2 as pb
 
@@ -83,7 +82,7 @@ class GrpcProbe:
 
     async def is_ready(self, address: Address, timeout_s: float) -> bool:
         with suppress(grpc.aio.AioRpcError, TimeoutError):
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return (await _Hello(self._open_channel, address).reply).ready
         return False
 

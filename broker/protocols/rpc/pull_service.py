@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -25,7 +24,6 @@ MAX_REPORTED_FILTERS = 64
 RELAY_SLACK_S = 5.0
 """The extra time that a relayed call gets before it times out, beyond the client's own wait."""
 
-Request = TypeVar("Request", bound=Message)
 
 _log = logging.getLogger(__name__)
 
@@ -188,7 +186,7 @@ def _delivery(delivery: Delivery) -> pb.Delivery:
     )
 
 
-def parsed(kind: type[Request], frame: bytes) -> Request:
+def parsed[Request: Message](kind: type[Request], frame: bytes) -> Request:
     message = kind()
     try:
         message.ParseFromString(frame)

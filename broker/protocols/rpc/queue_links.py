@@ -18,7 +18,6 @@ from broker.protocols.rpc.administration.peers import Peers
 from broker.protocols.rpc.credentials import principal_of
 from broker.protocols.rpc.stream_writer import Context
 from broker.service.broker import Broker
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, MagnetarError
 
 SERVICE: Final = "magnetar.queues.Queues"
@@ -46,7 +45,7 @@ async def _serve(broker: Broker, _requests: object, context: Context) -> None:
     async def read() -> None:
         try:
             while True:
-                async with timeout_after(SILENCE_S):
+                async with asyncio.timeout(SILENCE_S):
                     frame = await context.read()
                 if not isinstance(frame, bytes):
                     break

@@ -20,8 +20,8 @@ from broker.protocols.rpc.credentials import Metadata, forwarding_metadata, prin
 from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.stream_writer import Context
 from broker.topic.rates.byte_budget import ByteBudget
+from magnetar.concurrency.cancellations import cancellations
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import cancellations
 from magnetar.errors import ConnectionFailed, MagnetarError
 from magnetar.links.stream import without_call
 from magnetar.runtime.network import Address

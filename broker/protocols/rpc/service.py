@@ -152,7 +152,7 @@ class BrokerService:
             principal = await principal_of(access, context)
             if not await access.is_logged_in(principal):
                 return []
-        except (DecodeError, MagnetarError):
+        except DecodeError, MagnetarError:
             return []
         addresses = ClientAddresses.of(self._broker.directory.all(), context).direct()
         if len(addresses) > MAX_BROKER_ADDRESSES:

@@ -8,12 +8,13 @@ from functools import partial
 from typing import Any
 
 import grpc
+from google.protobuf.message import Message
 
 from broker.api.requests import Principal
 from broker.api.transactions import Status
 from broker.features.transactions.api import TransactionHandle
 from broker.protocols.rpc.credentials import principal_of
-from broker.protocols.rpc.pull_service import RELAY_SLACK_S, Request, parsed
+from broker.protocols.rpc.pull_service import RELAY_SLACK_S, parsed
 from broker.protocols.rpc.relay import Relay
 from broker.protocols.rpc.stream_codec import dated_position_of, error_of
 from broker.protocols.rpc.stream_writer import Context
@@ -41,7 +42,7 @@ class TransactionService:
             for name, method in methods.items()
         }
 
-    async def _serve(
+    async def _serve[Request: Message](
         self,
         kind: type[Request],
         handle: Callable[[Principal, Request, Context], Awaitable[bytes]],

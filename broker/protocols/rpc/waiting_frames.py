@@ -14,7 +14,6 @@ from typing import Final
 
 from broker.topic.memory.budget import BrokerMemory
 from broker.topic.memory.share import Account
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.topic import TopicName
 from magnetar.wire.multiplex import MIN_WINDOW_BYTES, WINDOW_BYTES
 
@@ -123,7 +122,7 @@ class WaitingFrames:
         while self._memory.writes.has_waiters or self._account.has_room:
             with suppress(TimeoutError):
                 async with (
-                    timeout_after(CLAIM_TIMEOUT_S),
+                    asyncio.timeout(CLAIM_TIMEOUT_S),
                     share.claim(tenant, self._key[0], size_bytes),
                 ):
                     reserved = Account(share, tenant)

@@ -198,6 +198,7 @@ def _normalize(file: FileDescriptorProto, pool: DescriptorPool) -> None:
     file.ClearField("source_code_info")
     if file.syntax == "proto2":
         file.ClearField("syntax")
+    scope: Any
     for name, scope in [(file.package, file), *scopes(file.package, file.message_type)]:
         for field in scope.extension:
             extension: Any = pool.FindExtensionByName(f"{name}.{field.name}".lstrip("."))

@@ -13,15 +13,13 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
 from inspect import signature
-from typing import Any, Final, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from broker.access.context import require_principal
 from broker.access.operations import RULES
 from broker.access.rules import Resource
 from broker.api.requests import Principal
 from magnetar.errors import Unauthorized
-
-Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 class Operation(NamedTuple):
@@ -32,7 +30,7 @@ class Operation(NamedTuple):
     is_audited: bool = False
 
 
-Declared: TypeAlias = Operation | Callable[..., Coroutine[Any, Any, Any]]
+type Declared = Operation | Callable[..., Coroutine[Any, Any, Any]]
 """A method under `reads` or `changes`, or the `Operation` of a call that has no such method."""
 
 
@@ -47,7 +45,9 @@ def operation_of(declared: Declared) -> Operation:
     return found
 
 
-def reads(name: str, *, is_audited: bool = False) -> Callable[[Method], Method]:
+def reads[Method: Callable[..., Coroutine[Any, Any, Any]]](
+    name: str, *, is_audited: bool = False
+) -> Callable[[Method], Method]:
     """Declare a method that changes nothing."""
 
     def declare(method: Method) -> Method:
@@ -60,7 +60,7 @@ def reads(name: str, *, is_audited: bool = False) -> Callable[[Method], Method]:
     return declare
 
 
-def changes(
+def changes[Method: Callable[..., Coroutine[Any, Any, Any]]](
     name: str, *, on: Callable[..., Resource] = Resource.named, is_audited: bool = True
 ) -> Callable[[Method], Method]:
     """Declare a method that makes a change, and authorize each call of it.

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.service.broker import Broker
 from magnetar.admin.admin import Admin
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -23,10 +22,8 @@ BRIEF_TIMEOUT_S: Final = 2.0
 """The timeout for what is only a part of a result, or of a page."""
 _TOLERATED: Final = (ConnectionFailed, OperationTimeout, NotOwner, NotSupported)
 
-Answer = TypeVar("Answer")
 
-
-async def ask_each(
+async def ask_each[Answer](
     brokers: Iterable[BrokerRegistration],
     ask: Callable[[BrokerRegistration], Awaitable[Answer]],
     timeout_s: float,
@@ -36,7 +33,7 @@ async def ask_each(
 
     async def ask_one(broker: BrokerRegistration) -> tuple[Answer] | str:
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return (await ask(broker),)
         except TimeoutError:
             return f"no response within {timeout_s:g} s"
@@ -49,7 +46,7 @@ async def ask_each(
     return [one[0] for one in found.values() if not isinstance(one, str)], reasons
 
 
-async def ask_others(
+async def ask_others[Answer](
     broker: Broker,
     peer: Callable[[str], Admin],
     ask: Callable[[Admin], Awaitable[Answer]],

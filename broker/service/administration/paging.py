@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from broker.service.administration.routing import Silent
 from magnetar.abridge import quoted
@@ -17,18 +17,17 @@ from magnetar.errors import InvalidArgument
 
 STILL_LISTING: Final = "it is still reading the list of topics"
 
-Row = TypeVar("Row")
-Key = Callable[[Row], Any]
+type Key[Row] = Callable[[Row], Any]
 
 
-class Rows(NamedTuple, Generic[Row]):
+class Rows[Row](NamedTuple):
     """Sorted rows, and the size of the list that they were taken from."""
 
     rows: tuple[Row, ...]
     page: PageInfo
 
 
-class Columns(Generic[Row]):
+class Columns[Row]:
     """How one kind of row is searched and sorted.
 
     `text` returns all that a search looks at. `keys` has each column's sort key. The first is the

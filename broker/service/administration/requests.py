@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext
 from typing import NamedTuple
@@ -15,7 +16,6 @@ from broker.service.administration.operation import Checks, Declared, operation_
 from broker.service.administration.operations import AdministrationApi
 from broker.service.broker import Broker
 from broker.topic.rates.byte_budget import ByteBudget
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import NotOwner
 
 
@@ -69,7 +69,7 @@ class Administration:
         if timeout_s is None or timeout_s > self._limits.timeout_s:
             timeout_s = self._limits.timeout_s
         with self._counted():
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 # Only the large body of an import names its resources.
                 if operation_of(operation) == operation_of(DefinitionsImporter.run):
                     with acting_as(principal):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
@@ -45,8 +45,6 @@ from magnetar.runtime.clock import Clock
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerRegistration
 from tenants.properties import PropertyChanges
-
-Result = TypeVar("Result")
 
 
 class OwnerTopicOperations(Protocol):
@@ -133,7 +131,7 @@ class OwnerUnreachable(ConnectionFailed):
 NOT_EXECUTED = (NotOwner, NotServing)
 """The errors that guarantee that a call changed nothing. A client may retry after these errors."""
 
-Work = Callable[[Owner, str], Awaitable[Result]]
+type Work[Result] = Callable[[Owner, str], Awaitable[Result]]
 """A coroutine function that takes the owner and the full name of a topic or partition."""
 
 
@@ -183,7 +181,7 @@ class Routing:
             return [name]
         return [name.with_partition(number) for number in range(partitions)] or [name]
 
-    async def at_owner(
+    async def at_owner[Result](
         self, name: TopicName, work: Work[Result], *, create: bool = False, load: bool = True
     ) -> Result:
         """Run `work` at the owner of one topic or partition, and return its result.
@@ -213,7 +211,7 @@ class Routing:
                 failure, unreachable = error, ""
         raise ConnectionFailed(f"no broker could serve {name.full}: {failure}")
 
-    async def at_all_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
+    async def at_all_partitions[Result](self, topic: str, work: Work[Result]) -> list[Result]:
         """Run `work` at every partition, and return the results in order.
 
         Partitions that do not exist yet are created. If `work` fails at a partition, the remaining
@@ -238,7 +236,7 @@ class Routing:
         made = [one for one in results if not isinstance(one, ResourceExists)]
         _all_done(made or results)
 
-    async def at_used_partitions(
+    async def at_used_partitions[Result](
         self, topic: str, work: Work[Result], absent: Callable[[str], Result], *, load: bool = True
     ) -> list[Result]:
         """Run `work` at every existing partition, and return the results in order.
@@ -257,7 +255,7 @@ class Routing:
 
         return _all_done(await self._at_owners(await self.names(topic), at))
 
-    async def at_partitions(
+    async def at_partitions[Result](
         self, topic: str, work: Work[Result], absent: Callable[[], Result] | None
     ) -> list[Result]:
         """Run `work` at every partition, and return the results. Raise the first error unchanged.
@@ -282,7 +280,9 @@ class Routing:
             results.append(result)
         return results
 
-    async def at_subscribed_partitions(self, topic: str, work: Work[Result]) -> list[Result]:
+    async def at_subscribed_partitions[Result](
+        self, topic: str, work: Work[Result]
+    ) -> list[Result]:
         """Run `work` at every partition, and return the results.
 
         A partition without the subscription gives no result. Raises SubscriptionNotFound if no
@@ -302,7 +302,7 @@ class Routing:
     def access(self) -> AccessControl:
         return self._broker.access
 
-    async def at_every_broker(self, work: Work[Result]) -> tuple[list[Result], Silent]:
+    async def at_every_broker[Result](self, work: Work[Result]) -> tuple[list[Result], Silent]:
         """Run `work` at every broker. It gets the broker's id instead of a topic name.
 
         Return the results, and the brokers that are unreachable.
@@ -315,7 +315,7 @@ class Routing:
         found, reasons = await ask_each(self._broker.directory.all(), ask, ALL_BROKERS_TIMEOUT_S)
         return found, tuple(reasons)
 
-    async def _at_owners(
+    async def _at_owners[Result](
         self, names: Sequence[TopicName], at: Callable[[TopicName], Awaitable[Result]]
     ) -> list[Result | BaseException]:
         slots = asyncio.Semaphore(MAX_CONCURRENT_PARTITIONS)
@@ -327,7 +327,7 @@ class Routing:
         return await asyncio.gather(*map(one, names), return_exceptions=True)
 
 
-def _all_done(results: Sequence[Result | BaseException]) -> list[Result]:
+def _all_done[Result](results: Sequence[Result | BaseException]) -> list[Result]:
     """Return the partitions' results, or raise an error that says how many partitions succeeded.
 
     The errors in `NOT_EXECUTED` promise the client that nothing was changed. Such an error is

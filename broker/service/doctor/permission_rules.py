@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from broker.service.doctor.findings import WARNING, Code, magnetar
 from magnetar.abridge import quoted
-from magnetar.admin.acl_values import Acl
+from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.inspection_values import Finding, Subject
 from metadata.tenants import Grant
-from tenants.spellings import Entry, holder_of, with_holder
+from tenants.spellings import holder_of, with_holder
 
 
-def inactive(
+def inactive[Entry: (str, Grant, Acl, PatternPermission)](
     place: str, entry: Entry, meant: str, role: str, *, severity: str = WARNING
 ) -> Finding:
     """Return the finding for a permission of a tenant or namespace, which `role` should get."""
@@ -25,7 +25,7 @@ def inactive(
     )
 
 
-def shared(place: str, entry: Entry) -> Finding:
+def shared[Entry: (str, Grant, Acl, PatternPermission)](place: str, entry: Entry) -> Finding:
     """Return the finding for a right that the cluster's user and a tenant's have by one name."""
     tenant, name = place.partition("/")[0], holder_of(entry)
     return Finding(
@@ -41,7 +41,7 @@ def shared(place: str, entry: Entry) -> Finding:
     )
 
 
-def _in_words(entry: Entry) -> str:
+def _in_words[Entry: (str, Grant, Acl, PatternPermission)](entry: Entry) -> str:
     if isinstance(entry, str):
         return "the role of administrator"
     if isinstance(entry, Grant):
@@ -53,7 +53,7 @@ def _in_words(entry: Entry) -> str:
     return "a pattern permission"
 
 
-def _command(place: str, entry: Entry) -> str:
+def _command[Entry: (str, Grant, Acl, PatternPermission)](place: str, entry: Entry) -> str:
     if isinstance(entry, str):
         return magnetar("admin permissions grant", entry, "admin", tenant=place)
     if isinstance(entry, Grant):

@@ -58,7 +58,7 @@ class AckIds:
             if version == _VERSION:
                 message_id = delivered_id(stored_id(MessageId(*position)), epoch, appended_ms)
                 return LeaseHolder(body[_POSITION.size :].decode(), lease_id), message_id
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             pass
         raise InvalidArgument(
             f"{quoted(ack_id)} is not an ack id of this topic and subscription in this cluster;"

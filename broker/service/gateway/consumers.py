@@ -12,7 +12,7 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from broker.service.gateway.ack_ids import AckIds, LeaseHolder
 from broker.service.gateway.group_puller import GroupPuller
@@ -43,10 +43,8 @@ from magnetar.topic import TopicName
 MESSAGE_OVERHEAD_BYTES: Final = 128
 """About the size of a received message's ids and times."""
 
-Item = TypeVar("Item")
 
-
-class _Pool(Generic[Item]):
+class _Pool[Item]:
     """Idle objects by key. Above `max_items`, those of the least recently used key are dropped."""
 
     def __init__(self, max_items: int) -> None:

@@ -31,7 +31,6 @@ from broker.topic.state.subscription_name import check_name
 from broker.topic.subscriptions.subscription_options import dead_letter_name
 from magnetar.argument_range import check_range
 from magnetar.client import Client
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.dead_letter import short_reason
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner, OperationTimeout
@@ -89,7 +88,7 @@ class Gateway:
         try:
             principal = await self.broker.access.with_current_groups(principal)
             self._check_accepting()
-            async with timeout_after(self.limits.timeout_s) as timeout:
+            async with asyncio.timeout(self.limits.timeout_s) as timeout:
                 name = TopicName.parse(topic)
                 request = GatewayRequest(self, principal, operation, name, subscription, timeout)
                 self._requests.add(request)
@@ -156,7 +155,7 @@ class Gateway:
             grace_s = self.limits.stop_timeout_s if gracefully and not request.is_polling else 0
             request.time_out_after(grace_s)
         with suppress(TimeoutError):
-            async with timeout_after(2 * self.limits.stop_timeout_s):
+            async with asyncio.timeout(2 * self.limits.stop_timeout_s):
                 while self._requests:
                     await self._request_ended.wait()
         await self.producers.close()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from typing import Final
 
@@ -9,7 +10,6 @@ from cachetools import TTLCache
 
 from broker.schemas.registry import SchemaRegistry
 from broker.service.gateway.values import PublishRequest
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MetadataError
 from magnetar.runtime.clock import Clock
 from magnetar.schema_info import is_binary, refuse_json
@@ -32,7 +32,7 @@ class JsonCheck:
         if not payloads or topic.full in self._accepting:
             return
         with suppress(MetadataError, TimeoutError):
-            async with timeout_after(READ_TIMEOUT_S):
+            async with asyncio.timeout(READ_TIMEOUT_S):
                 history = await self._registry.history(topic)
             if is_binary(history.current):
                 refuse_json(topic.full, payloads)

@@ -21,7 +21,6 @@ from broker.settings import GatewayLimits
 from broker.topic.publishing.message_policies import check_delay
 from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.client import Client
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import Codec
 from magnetar.errors import (
     BacklogQuotaExceeded,
@@ -130,7 +129,7 @@ class Producers:
         client, self._client = self._client, None
         if client is not None:
             with suppress(MagnetarError, TimeoutError):
-                async with timeout_after(self._limits.stop_timeout_s):
+                async with asyncio.timeout(self._limits.stop_timeout_s):
                     await client.close()
 
     # --- sending

@@ -124,7 +124,14 @@ class BrokerHistory:
                 meters.outgoing.messages,
                 *meters.publish_seconds.counts,
             )
-            total = tuple(map(add, total, map(sub, counts, before.get(meters, _NO_COUNTS))))
+            total = tuple(
+                map(
+                    add,
+                    total,
+                    map(sub, counts, before.get(meters, _NO_COUNTS), strict=False),
+                    strict=False,
+                )
+            )
             if meters in in_use:
                 self._counts[meters] = counts
         return total
@@ -146,7 +153,7 @@ def sum_of_brokers(histories: Iterable[Iterable[BrokerSample]]) -> list[BrokerSa
                     registered_brokers=max(one.registered_brokers, other.registered_brokers),
                     reporting_brokers=one.reporting_brokers + other.reporting_brokers,
                     publish_latencies=tuple(
-                        map(add, one.publish_latencies, other.publish_latencies)
+                        map(add, one.publish_latencies, other.publish_latencies, strict=False)
                     ),
                 )
             summed[one.time_ms] = one

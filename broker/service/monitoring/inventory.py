@@ -22,7 +22,6 @@ from typing import Final
 
 from broker.api.internal_topics import is_reserved
 from broker.cluster.ownership.ownership import preferred
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, MetadataError, NotFound
 from magnetar.topic import TopicName
 from metadata.brokers import BrokerDirectory
@@ -139,7 +138,7 @@ class TopicInventory:
     async def settle(self) -> None:
         """Wait briefly for the reads that are due, so that a recent change is included."""
         with suppress(TimeoutError):
-            async with timeout_after(SETTLE_S):
+            async with asyncio.timeout(SETTLE_S):
                 await self._settled.wait()
 
     async def run(self) -> None:

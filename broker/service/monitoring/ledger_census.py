@@ -16,7 +16,6 @@ from ledger.distribution import write_sets
 from ledger.repair.plan import lacks_copies
 from ledger.repair.racks import Layout
 from ledger.repair.roster import Roster
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from metadata.batching import BATCH_SIZE
 from metadata.ledgers import LedgerMetadata, LedgerRepository
@@ -101,7 +100,7 @@ class LedgerCensus:
             self._done.clear()
             is_too_slow = self._groups is not None and self._took_s > wait_s
             with suppress(TimeoutError):
-                async with timeout_after(0 if is_too_slow else wait_s):
+                async with asyncio.timeout(0 if is_too_slow else wait_s):
                     await self._done.wait()
         return None if self._groups is None else self._groups.counts(roster)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 
 from cachetools import LRUCache
 
@@ -19,7 +19,6 @@ from broker.topic.state.record_format import RecordFormat
 from broker.topic.state.record_table import RecordTable
 from ledger.driver import LedgerStore
 from ledger.state_log import StateLog
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.runtime.clock import yield_to_loop
 from metadata.topics import TopicRecord, TopicRepository
@@ -33,14 +32,13 @@ ENTRY_BYTES: Final = 256
 """What a summary counts for apart from its records."""
 RECORDS_PER_TURN: Final = 1_000
 
-Summary = TypeVar("Summary")
-Summarize = Callable[[TopicRecord, Sequence[Any]], Summary]
+type Summarize[Summary] = Callable[[TopicRecord, Sequence[Any]], Summary]
 """Takes a topic's record, and its state records of one format, oldest first."""
 
 _log = logging.getLogger(__name__)
 
 
-class Summaries(NamedTuple, Generic[Summary]):
+class Summaries[Summary](NamedTuple):
     """A summary for each topic, and the names of the topics that could not be read."""
 
     by_topic: dict[str, Summary]
@@ -89,7 +87,7 @@ class StoredStates:
             if one.owner and (one.unloaded or not self._ownership.registration_of(one.owner))
         ]
 
-    async def summaries(
+    async def summaries[Summary](
         self, topics: Iterable[InventoryTopic], records: RecordFormat, summarize: Summarize[Summary]
     ) -> Summaries[Summary]:
         """Summarize topics that `unloaded` has returned. A summary is shared; do not change it.
@@ -113,13 +111,13 @@ class StoredStates:
                 _log.info("%s: its stored state could not be read: %r", topic.name, error)
 
         try:
-            async with timeout_after(READ_TIMEOUT_S):
+            async with asyncio.timeout(READ_TIMEOUT_S):
                 await asyncio.gather(*map(read, missing))
         except TimeoutError:
             _log.info("the stored state of some topics was not read within %g s", READ_TIMEOUT_S)
         return Summaries(found, [one.name for one in missing if one.name not in found])
 
-    async def _read(
+    async def _read[Summary](
         self, topic: InventoryTopic, records: RecordFormat, summarize: Summarize[Summary]
     ) -> Summary:
         record, _ = await self._topics.get(topic.name)

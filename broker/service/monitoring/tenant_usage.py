@@ -19,7 +19,6 @@ from typing import Final
 from broker.service.monitoring.inventory import TopicInventory
 from broker.topic.rates.rate import Bucket
 from broker.topic.rates.tenant_quota import RATES, TenantQuota, TenantQuotas
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from magnetar.ids import BrokerId
 from magnetar.runtime.clock import Clock, yield_to_loop
@@ -120,7 +119,7 @@ class TenantUsageExchange:
                 if self._limits.limited or self._own:
                     await self.exchange()
                 with suppress(TimeoutError):
-                    async with timeout_after(INTERVAL_S if self._limits.limited else None):
+                    async with asyncio.timeout(INTERVAL_S if self._limits.limited else None):
                         await self._limits_changed.wait()
         finally:
             self._reports.clear_cache()

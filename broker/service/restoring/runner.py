@@ -72,7 +72,7 @@ class TopicRestores:
             self._accepted = record, plan
             try:
                 await self._records.write(record, version)
-            except (AlreadyExists, BadVersion):
+            except AlreadyExists, BadVersion:
                 self._accepted = None
                 raise ResourceInUse("another topic's restore has just begun; wait for it") from None
             return progress

@@ -16,7 +16,7 @@ def first_of_block(body: bytes) -> CompactedEntry | None:
     try:
         first = parse_block(body)[0]
         parse_prefix(first.body)
-    except (CorruptRecord, InvalidFrame):
+    except CorruptRecord, InvalidFrame:
         return None
     return first
 

@@ -197,7 +197,7 @@ class Rewrite:
             lambda now: _reached(replace(now, run=run, unfinished=None), run.horizon)
         )
 
-    async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry, None]:
+    async def _run_entries(self, run: CompactedRun | None) -> AsyncGenerator[CompactedEntry]:
         if run is not None:
             for number in range(run.blocks):
                 for entry in await self._log.compacted_blocks.block(run, number):
@@ -206,7 +206,7 @@ class Rewrite:
 
     async def _log_entries(
         self, after: Position, start: int, end: int
-    ) -> AsyncGenerator[StoredEntry, None]:
+    ) -> AsyncGenerator[StoredEntry]:
         while start < end:
             entries = await self._log.read(after, READ_ENTRIES, READ_BYTES)
             if not entries or entries[0].first_ordinal != start:

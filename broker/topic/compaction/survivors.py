@@ -189,7 +189,7 @@ def reduced(entry: StoredEntry, kept: int) -> tuple[bytes, int]:
     """Return the body to store and its `picked` bitmap. The body never grows."""
     try:
         body, _, picked = cut_entry(entry, kept)
-    except (MessageTooLarge, NotSupported):
+    except MessageTooLarge, NotSupported:
         return entry.body, entry.picked
     if len(body) > len(entry.body):  # it lost the compression of another protocol
         return entry.body, entry.picked

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from typing import Generic, TypeVar
 
 from broker.api.hash_ranges import HashRanges
 from broker.api.requests import ConsumerEvent, EntryKey, MessagePosition
@@ -44,10 +43,8 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.runtime.clock import Clock
 from serverlib.runtime.cycles import free_when_unused
 
-C = TypeVar("C", bound=Consumer)
 
-
-class Dispatcher(Generic[C]):
+class Dispatcher[C: Consumer]:
     """Delivers one subscription's messages to its consumers. Only it changes its parts.
 
     `view` answers the questions about them. A reader, whose host has no name, never acknowledges,

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
-from typing import Generic, TypeVar
-
-C = TypeVar("C", bound=Hashable)
 
 
-class Failover(Generic[C]):
+class Failover[C: Hashable]:
     """The consumers (members) of a failover subscription. One is active, and the rest stand by.
 
     On an unpartitioned topic, the active member stays active until it leaves, and then the oldest

@@ -17,15 +17,13 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from enum import Enum, auto
 from heapq import heappop, heappush
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.topic.dispatch.key_phase import TRANSITIONS, Phase, Step
 from broker.topic.dispatch.masks import set_bits
 from broker.topic.dispatch.range_slots import RangeSlots, range_slot_of
 from broker.topic.dispatch.sticky_slots import StickySlots, slot_of
 
-C = TypeVar("C", bound=Hashable)
-T = TypeVar("T")
 Keys = Sequence[str | None]
 
 
@@ -37,7 +35,7 @@ NOWHERE: Final = _Nowhere.NOW
 FIRST_SENT: Final = TRANSITIONS[Phase.IDLE, Step.SENT_TO_OWNER]
 
 
-class KeyState(Generic[C, T]):
+class KeyState[C: Hashable, T]:
     __slots__ = (
         "consumer",
         "failed",
@@ -73,7 +71,7 @@ class KeyState(Generic[C, T]):
         return self.failed_order[0] if self.failed_order else None
 
 
-class Routed(NamedTuple, Generic[C]):
+class Routed[C: Hashable](NamedTuple):
     """The result of routing an entry's new messages. Each group of messages is a bitmap."""
 
     sent: dict[C, int]
@@ -84,7 +82,7 @@ class Routed(NamedTuple, Generic[C]):
     """Messages that must wait. The caller must queue them with `set_aside`."""
 
 
-class KeyOrder(Generic[C, T]):
+class KeyOrder[C: Hashable, T]:
     """The ordering state of one subscription's keys.
 
     `C` is the type of a consumer. `T` is the type of a token, an opaque value that the caller
@@ -476,7 +474,7 @@ class KeyOrder(Generic[C, T]):
             self._mark_ready(state)
 
 
-def _rank(state: KeyState[C, T]) -> tuple[bool, int]:
+def _rank[C: Hashable, T](state: KeyState[C, T]) -> tuple[bool, int]:
     """Sort keys by their next message: redeliveries first, then log order."""
     ordinal, fresh, _ = state.waiting[0]
     return fresh, ordinal

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
+from typing import Any
 
 from broker.topic.dispatch.guard import DispatchGuard
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
@@ -12,8 +12,6 @@ from broker.topic.log.topic_log import TopicLog
 from broker.topic.meters import Meters
 from ledger.position import BEFORE_FIRST
 from magnetar.runtime.clock import Clock
-
-T = TypeVar("T")
 
 
 class NewEntries(RunDelivery):
@@ -50,7 +48,9 @@ class NewEntries(RunDelivery):
         meters.outgoing.count(self.messages * self.deliveries, self.size_bytes * self.deliveries)
         meters.end_to_end_seconds.observe_ages(self.now_ms, self.times_ms, self.tracked_deliveries)
 
-    def encoded(self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]) -> list[T]:
+    def encoded[T](
+        self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]
+    ) -> list[T]:
         """Keep the encoding here and not in the cache, because all followers use it at once."""
         if (items := self._encodings.get(form)) is None:
             run, start, end = self.stretch

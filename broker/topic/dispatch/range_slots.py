@@ -5,12 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections.abc import Callable, Hashable, Sequence
 from operator import itemgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from broker.api.hash_ranges import HASHES, Range, hash_of, hashed_key
 from magnetar.entry import EntryView
-
-C = TypeVar("C", bound=Hashable)
 
 _FIRST: Final = itemgetter(0)
 
@@ -25,7 +23,7 @@ def range_slot_of(key: str) -> int:
     return hash_of(key.encode("latin-1"))
 
 
-class RangeSlots(Generic[C]):
+class RangeSlots[C: Hashable]:
     """It takes the place of `StickySlots`. The ranges of its members must not overlap."""
 
     def __init__(self, ranges_of: Callable[[C], Sequence[Range]]) -> None:

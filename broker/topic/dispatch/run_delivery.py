@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from typing import TypeVar
 
 from broker.api.requests import Delivery
 from broker.topic.log.run import Stretch
 from broker.topic.log.stored_entry import StoredEntry
 
-T = TypeVar("T")
 Entries = list[StoredEntry]
 
 
@@ -25,7 +23,9 @@ class RunDelivery:
         self.messages = messages
         self.epoch = epoch
 
-    def encoded(self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]) -> list[T]:
+    def encoded[T](
+        self, form: Hashable, encode: Callable[[Entries], tuple[list[T], int]]
+    ) -> list[T]:
         """Return the encoding of each entry. `form` must name all that `encode` depends on.
 
         `encode` returns an item for each entry, and the memory that they use. The caller must not

@@ -9,14 +9,11 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Hashable
-from typing import Generic, TypeVar
 from zlib import crc32
 
 SLOTS = 1 << 16
 GOLDEN = 0x9E3779B1
 """2**32 divided by the golden ratio. Multiplying by it spreads the CRC32 values of similar keys."""
-
-C = TypeVar("C", bound=Hashable)
 
 
 def slot_of(key: str) -> int:
@@ -24,7 +21,7 @@ def slot_of(key: str) -> int:
     return (crc32(key.encode()) * GOLDEN & 0xFFFFFFFF) >> 16
 
 
-class StickySlots(Generic[C]):
+class StickySlots[C: Hashable]:
     """The assignment of slots to consumers.
 
     It uses 256 KiB while it has members. The cost of a join or leave is proportional to `SLOTS`

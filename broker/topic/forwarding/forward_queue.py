@@ -30,7 +30,6 @@ from broker.topic.on_done import OnDone, done
 from broker.topic.rates.byte_budget import ByteBudget
 from broker.topic.state.cursor import Cursor
 from broker.topic.state.state_records import ForwardPlanned
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.entry import NO_SCHEMA_VERSION, EntryView, indexes_of
 from magnetar.errors import (
     CorruptRecord,
@@ -412,7 +411,7 @@ class ForwardQueue:
         left_s = self._aside_due_s - self._clock.monotonic_s()
         if self._waiting.messages_aside and left_s > 0:
             with contextlib.suppress(TimeoutError):
-                async with timeout_after(left_s):
+                async with asyncio.timeout(left_s):
                     await self._wakeup.wait()
 
     async def _send(self, producer: ForwardProducer, batch: ForwardBatch) -> None:

@@ -39,7 +39,6 @@ from broker.topic.log.stored_entry import StoredEntry
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.state.subscription_name import SEPARATOR, group_of
 from broker.topic.subscriptions.subscription import Subscription
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.dead_letter import REDRIVEN_COUNT, REDRIVEN_FROM, DeadLetter, without_dead_letter
 from magnetar.entry import EntryView, indexes_of
 from magnetar.errors import (
@@ -492,7 +491,7 @@ class Redrive:
                 )
             self._moved.clear()
             with suppress(TimeoutError):
-                async with timeout_after(min(left_s, REPORT_INTERVAL_S)):
+                async with asyncio.timeout(min(left_s, REPORT_INTERVAL_S)):
                     await self._moved.wait()
             for queue in self._queues():
                 if queue.waiting_messages:

@@ -20,7 +20,6 @@ from broker.topic.rates.byte_budget import ByteBudget
 from magnetar.admin.topic_values import TopicStats
 from magnetar.authentication import Authentication
 from magnetar.client import Client
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.enums import InitialPosition
 from magnetar.errors import (
     AlreadyClosed,
@@ -82,7 +81,7 @@ class SdkForwarder:
     async def exists(self, topic: str) -> bool:
         try:
             await self._shared_client().admin.topics.get(topic)
-        except (TopicNotFound, ResourceNotFound):
+        except TopicNotFound, ResourceNotFound:
             return False
         return True
 
@@ -164,7 +163,7 @@ class SdkForwarder:
         client, self._client = self._client, None
         if client is not None:
             try:
-                async with timeout_after(self._limits.close_timeout_s):
+                async with asyncio.timeout(self._limits.close_timeout_s):
                     await client.close()
             except (MagnetarError, TimeoutError) as error:
                 _log.info("forwarding stopped with messages in flight: %r", error)
@@ -234,7 +233,7 @@ class SdkForwarder:
 
     async def _close(self, producer: AnyProducer) -> None:
         with suppress(MagnetarError, TimeoutError):
-            async with timeout_after(self._limits.close_timeout_s):
+            async with asyncio.timeout(self._limits.close_timeout_s):
                 await producer.close()
 
     def _close_oldest(self) -> None:

@@ -83,7 +83,7 @@ async def _entry(log: AnyLog, info: LedgerInfo, entry_id: int) -> StoredEntry | 
     position = Position(info.ledger_id, EntryId(entry_id))
     try:
         found = await log.read(position, 1, 1)
-    except (EntryDamaged, EntryNotFound):
+    except EntryDamaged, EntryNotFound:
         return None
     if not found or found[0].position != position:
         return None

@@ -8,7 +8,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left
 from collections.abc import Callable, Hashable, Iterator, Sequence
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from broker.topic.log.stored_entry import StoredEntry
 
@@ -20,8 +20,7 @@ ENTRY_OVERHEAD_BYTES: Final = 300
 """The memory that an entry uses besides its body, so that tiny entries count towards limits."""
 RUN_OVERHEAD_BYTES: Final = 700
 
-T = TypeVar("T")
-Derive = Callable[[list[StoredEntry]], tuple[list[T], int]]
+type Derive[T] = Callable[[list[StoredEntry]], tuple[list[T], int]]
 """Returns one item for each entry, and the memory that the items use."""
 
 
@@ -107,7 +106,7 @@ class Run:
         others = self._not_plain
         return others[bisect_left(others, start)] if others and others[-1] >= start else end
 
-    def derived(self, name: Hashable, start: int, end: int, derive: Derive[T]) -> list[T]:
+    def derived[T](self, name: Hashable, start: int, end: int, derive: Derive[T]) -> list[T]:
         """Return a list by place, of which at least the items in `range(start, end)` are valid.
 
         The items, such as encoded frames, are kept under `name` for the other subscriptions.

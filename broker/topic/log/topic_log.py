@@ -675,7 +675,7 @@ class TopicLog:
             trimmed = self.managed.record.trimmed_ledgers
             try:
                 return await self._bisect(earlier, exact)
-            except (LedgerNotFound, EntryNotFound, EntryUnknown):
+            except LedgerNotFound, EntryNotFound, EntryUnknown:
                 if self.managed.record.trimmed_ledgers == trimmed:
                     raise
 

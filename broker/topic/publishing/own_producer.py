@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from broker.api.requests import Access, OnEnded, Receipt
 from broker.topic.publishing.producer_session import ProducerSession
@@ -22,10 +22,9 @@ class _Sized(Protocol):
     def size_bytes(self) -> int: ...
 
 
-Item = TypeVar("Item", bound=_Sized)
-
-
-def take_batch(waiting: deque[Item], max_bytes: int, topic_max_bytes: int) -> list[Item]:
+def take_batch[Item: _Sized](
+    waiting: deque[Item], max_bytes: int, topic_max_bytes: int
+) -> list[Item]:
     """Remove and return the first messages that fit into one batch, and at least one.
 
     A message that the topic may refuse for its size thus gets a batch of its own.

@@ -21,7 +21,6 @@ from broker.topic.pulling.pull_trim import (
     trim_to_bytes,
 )
 from magnetar.admin.connection_values import ClientInfo
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.dead_letter import ABORTED_REASON
 from magnetar.entry import parse_prefix
 from magnetar.errors import AlreadyClosed, InvalidArgument, MagnetarError
@@ -178,7 +177,7 @@ class PullSession:
         self.calls += 1
         try:
             try:
-                async with timeout_after(request.wait_s):
+                async with asyncio.timeout(request.wait_s):
                     await self._lock.acquire()
             except TimeoutError:
                 return []  # other calls of this consumer held the lock all that time
@@ -199,7 +198,7 @@ class PullSession:
             left_s = deadline_s - self._clock.monotonic_s()
             min_wait_s = READING_S if consumer.expects_messages else 0.0
             try:
-                async with timeout_after(max(left_s, min_wait_s)):
+                async with asyncio.timeout(max(left_s, min_wait_s)):
                     await self._arrived
             except TimeoutError:
                 pass  # messages may have arrived anyway

@@ -86,7 +86,7 @@ def _split(
         if fitting == view.count:
             return [delivery], []
         part = select(view, places[:fitting])
-    except (InvalidFrame, NotSupported):
+    except InvalidFrame, NotSupported:
         # Send an undecodable entry whole, so that the client sees the error.
         return ([delivery], []) if at_least_one else ([], [delivered_position(delivery)])
     prefix = bytes(prefix_view[: len(delivery.entry) - len(batch)])

@@ -6,12 +6,10 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 TOPIC_SHARE: Final = 8
 """One topic may use the limit divided by this. So much is also kept free for other tenants."""
-
-_Key = TypeVar("_Key")
 
 
 class ByteBudget:
@@ -161,6 +159,6 @@ class ByteBudget:
         return True
 
 
-def _add(counts: dict[_Key, int], key: _Key, size_bytes: int) -> None:
+def _add[Key](counts: dict[Key, int], key: Key, size_bytes: int) -> None:
     if total := counts.pop(key, 0) + size_bytes:
         counts[key] = total

@@ -18,7 +18,6 @@ from broker.topic.memory.share import Account
 from broker.topic.replication.link import OutboundLink, ReplicationLink
 from broker.topic.replication.pacing import LinkShare
 from broker.topic.replication.replica import Replica
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, InvalidFrame, OperationTimeout
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.link_window import MIN_PART_BYTES
@@ -116,7 +115,7 @@ class PacedLink:
             self._waited_until_s = math.inf
             self._turn_begun.clear()
             with suppress(TimeoutError):
-                async with timeout_after(probe_s):
+                async with asyncio.timeout(probe_s):
                     await self._turn_begun.wait()
             self._waited_until_s = self._clock.monotonic_s()
             if not self._turn_begun.is_set() and share.oldest_sent_s == math.inf:
@@ -140,7 +139,7 @@ class PacedLink:
 
     async def _read_in_time(self) -> bytes:
         try:
-            async with timeout_after(None) as timeout:
+            async with asyncio.timeout(None) as timeout:
                 self._check_later(timeout)
                 return await self._link.read()
         except TimeoutError:
@@ -216,7 +215,7 @@ class JoiningLink:
     async def _read_one(self, timeout_s: float | None) -> bytes:
         if timeout_s is None:
             return await self._link.read()
-        async with timeout_after(timeout_s):
+        async with asyncio.timeout(timeout_s):
             return await self._link.read()
 
     def close(self) -> None:

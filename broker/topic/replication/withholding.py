@@ -131,7 +131,7 @@ class Withholding:
     async def _parts(self, topic: str) -> tuple[TopicStats, ...]:
         try:
             stats = await self._read_stats(topic)
-        except (TopicNotFound, ResourceNotFound):
+        except TopicNotFound, ResourceNotFound:
             return ()
         return stats.partitions or (stats,)
 

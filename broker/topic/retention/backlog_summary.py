@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -21,7 +22,6 @@ from broker.topic.retention.topic_holds import Holds
 from broker.topic.subscriptions.subscription import Subscription
 from ledger.offload.waiting import StoreUnavailable, short_wait
 from magnetar.admin.topic_values import HoldStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError
 from metadata.unloaded_state import Backlog, UnloadedState
 
@@ -78,7 +78,7 @@ class BacklogSummary:
         }
         if has_read := not times_ms.keys() >= {*starts.values()}:
             with suppress(MagnetarError, TimeoutError):
-                async with timeout_after(READ_TIMEOUT_S):
+                async with asyncio.timeout(READ_TIMEOUT_S):
                     for start in starts.values():
                         if start not in times_ms:
                             with suppress(StoreUnavailable), short_wait():

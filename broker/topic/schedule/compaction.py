@@ -345,7 +345,7 @@ class Compactor:
                 else:
                     await _put(writer, builder.add(mark, due))
             await _put(writer, builder.end_messages())
-            for mark in map(ScheduleMark, dues_ms, sequences):
+            for mark in map(ScheduleMark, dues_ms, sequences, strict=False):
                 await _put(writer, builder.add_tombstone(mark))
             await _put(writer, builder.end_tombstones())
             async for name in self._kept_names(runs, fired):

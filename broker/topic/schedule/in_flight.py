@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Generic, TypeVar
 
 from magnetar.entry import ScheduleMark
 
-Item = TypeVar("Item")
 
-
-class InFlight(Generic[Item]):
+class InFlight[Item]:
     """A FIFO queue of the schedule records that are being written.
 
     The queue tracks the earliest message that these records affect. Delivery must stop before that

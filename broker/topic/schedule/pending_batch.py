@@ -85,7 +85,7 @@ class PendingBatch:
         self._snapshot: tuple[int, int] | None = None
         self._view: EntryView | None = None
         self._order: array[int] | None = None
-        if not all(map(le, dues_ms, islice(dues_ms, 1, None))):
+        if not all(map(le, dues_ms, islice(dues_ms, 1, None), strict=False)):
             self._order = array("I", sorted(range(self.count), key=dues_ms.__getitem__))
 
     @property

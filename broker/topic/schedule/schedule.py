@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import islice
 from math import ceil
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from broker.api.half_messages import is_held
 from broker.settings import BrokerLimits
@@ -69,7 +69,6 @@ The sleep is limited because the wall clock may jump in the meantime.
 """
 
 OnRecorded = Callable[[Position], None]
-T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -432,7 +431,7 @@ class Schedule:
         async with self._firing_paused():
             pass
 
-    async def waiting(
+    async def waiting[T](
         self, after: ScheduleMark, limit: int, convert: Callable[[ScheduleMark, Due], T]
     ) -> Sequence[tuple[ScheduleMark, T]]:
         """Return up to `limit` pending messages with sort keys after `after`, in delivery order.

@@ -106,7 +106,7 @@ class Source:
     def remembered(self) -> Iterable[StoredBatch]:
         """Return the batches of `confirmed`, but leave them packed."""
         if self._packed:
-            return map(StoredBatch, *marshal.loads(zlib.decompress(self._packed)))
+            return map(StoredBatch, *marshal.loads(zlib.decompress(self._packed)), strict=False)
         return self._confirmed
 
     def pack(self) -> int:

@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from broker.topic.state.subscription_name import group_of, member_of
 
-T = TypeVar("T")
 
-
-class Subscriptions(dict[str, T]):
+class Subscriptions[T](dict[str, T]):
     """A dictionary of subscriptions by name, with an index of broadcast groups.
 
     Change it only by assignment, `del` and `pop`, which maintain the index.

@@ -119,7 +119,7 @@ class Redelivering:
         while is_needed():
             try:
                 return await self._acknowledging.entry_of(position)
-            except (EntryUnknown, MetadataError):
+            except EntryUnknown, MetadataError:
                 await self._clock.sleep(self._limits.read_retry_s)
             except MagnetarError:  # it is lost, or not a message of this topic
                 break

@@ -13,7 +13,7 @@ from datetime import datetime
 from functools import cache, partial
 from operator import attrgetter
 from types import UnionType
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from google.protobuf.message import Message
 
@@ -30,8 +30,6 @@ from magnetar.wire import admin_pb2 as pb
 from magnetar.wire import broker_pb2
 
 MAX_TABLE_CHARACTERS = 128 << 10
-
-Value = TypeVar("Value")
 
 
 _Write = Callable[[Any, Any], None]
@@ -50,7 +48,7 @@ def fill(message: Any, value: Any) -> None:
             write(message, found)
 
 
-def read(kind: type[Value], message: Any) -> Value:
+def read[Value](kind: type[Value], message: Any) -> Value:
     """Build a dataclass of type `kind` from its protobuf message."""
     return kind(**{name: get(message) for name, get in _readers(kind)})  # type: ignore[arg-type]
 
@@ -161,7 +159,7 @@ def table_of(text: str) -> dict[str, Any]:
         )
     try:
         table = json.loads(text or "{}")
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         table = None
     if not isinstance(table, dict):
         raise InvalidArgument("invalid arguments or headers; give a JSON object")

@@ -7,7 +7,7 @@ import hmac
 from base64 import b64decode
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.abridge import quoted
 from magnetar.errors import InvalidArgument
@@ -26,7 +26,6 @@ _KINDS: Final = {
     dict: "an object",
     list: "a list",
 }
-_Value = TypeVar("_Value")
 
 
 @dataclass
@@ -36,7 +35,7 @@ class Entry:
     where: str
     fields: dict[str, Any]
 
-    def get(self, name: str, kind: type[_Value], default: _Value | None = None) -> _Value:
+    def get[Value](self, name: str, kind: type[Value], default: Value | None = None) -> Value:
         value = self.fields.get(name)
         if value is None or (kind is dict and value == []):  # Erlang's empty table
             value = default

@@ -110,7 +110,7 @@ class Messages:
         dead_letters: bool = True,
         page_size: int = 0,
         page: str = "",
-    ) -> AsyncGenerator[SearchPage, None]:
+    ) -> AsyncGenerator[SearchPage]:
         """Search a topic for the messages that meet all the given conditions.
 
         The partitions are searched one after another, each up to the end that it has when its turn

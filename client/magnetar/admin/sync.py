@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import update_wrapper
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from magnetar.admin import admin as asynchronous
 from magnetar.admin.access import Access as AsyncAccess
@@ -32,20 +32,17 @@ from magnetar.admin.topics import Topics as AsyncTopics
 from magnetar.admin.transactions import Transactions as AsyncTransactions
 from magnetar.admin.users import Users as AsyncUsers
 
-Group = TypeVar("Group")
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 """A function that runs a coroutine in the event loop's thread and waits for its result."""
 
 
-class _Blocking(Generic[Group]):
+class _Blocking[Group]:
     def __init__(self, group: Group, run: Run) -> None:
         self._group = group
         self._run = run
 
 
-def _blocking(
+def _blocking[**Parameters, Result](
     method: Callable[Concatenate[Any, Parameters], Coroutine[Any, Any, Result]],
 ) -> Callable[Concatenate[_Blocking[Any], Parameters], Result]:
     def call(
@@ -58,7 +55,7 @@ def _blocking(
     return call
 
 
-def _iterating(
+def _iterating[**Parameters, Result](
     method: Callable[Concatenate[Any, Parameters], AsyncIterator[Result]],
 ) -> Callable[Concatenate[_Blocking[Any], Parameters], Iterator[Result]]:
     async def following(items: AsyncIterator[Result]) -> Result | None:
@@ -383,7 +380,7 @@ class Admin(_Blocking[asynchronous.Admin]):
         self.backups = Backups(admin.backups, run)
 
 
-def run_with(
+def run_with[Result](
     admin: Admin, work: Callable[[asynchronous.Admin], Coroutine[Any, Any, Result]]
 ) -> Result:
     """Run a coroutine with the asynchronous client, for the command line's concurrent calls."""

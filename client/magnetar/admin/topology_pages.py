@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from typing import TypeVar
-
 from magnetar.admin.codec import read
 from magnetar.admin.transport import Transport, invoke
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT
 from magnetar.wire import admin_pb2 as pb
 
 NAMESPACE = f"{DEFAULT_TENANT}/{DEFAULT_NAMESPACE}"
-_Item = TypeVar("_Item")
 
 
-async def all_pages(
-    transport: Transport, method: str, namespace: str, field: str, kind: type[_Item]
-) -> tuple[_Item, ...]:
-    request, found = pb.TopologyRequest(namespace=namespace), list[_Item]()
+async def all_pages[Item](
+    transport: Transport, method: str, namespace: str, field: str, kind: type[Item]
+) -> tuple[Item, ...]:
+    request, found = pb.TopologyRequest(namespace=namespace), list[Item]()
     while True:
         reply = await invoke(transport, method, request, pb.TopologyReply)
         found += (read(kind, one) for one in getattr(reply, field))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from google.protobuf.message import DecodeError, Message
 
@@ -11,8 +11,6 @@ from magnetar.wire import broker_pb2
 from magnetar.wire.errors import to_exception
 
 SERVICE = "magnetar.v1.Admin"
-
-Reply = TypeVar("Reply", bound=Message)
 
 
 class Transport(Protocol):
@@ -26,7 +24,9 @@ class Transport(Protocol):
         """
 
 
-async def invoke(transport: Transport, method: str, request: Message, kind: type[Reply]) -> Reply:
+async def invoke[Reply: Message](
+    transport: Transport, method: str, request: Message, kind: type[Reply]
+) -> Reply:
     """Send an administration request, and parse the reply as the protobuf type `kind`.
 
     If the reply reports an error, raise the matching exception.

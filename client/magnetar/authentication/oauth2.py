@@ -101,7 +101,7 @@ class AuthenticationOauth2:
         try:
             header = "Bearer " + response["access_token"]
             lifetime_ms = 1000 * float(response.get("expires_in") or DEFAULT_LIFETIME_S)
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise Unauthorized(
                 f"invalid token response from {self._issuer}: it has no valid access_token or"
                 " expires_in"

@@ -88,7 +88,7 @@ class Commands(TaskGroup):
 
     def main(self, *args: Any, **options: Any) -> Any:
         """Run the command, with Typer's expansion of `*`, `~` and `$` on Windows turned off."""
-        return super().main(*args, **(options | {"windows_expand_args": False}))
+        return super().main(*args, **{**options, "windows_expand_args": False})
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         """Parse the global options, wherever they are."""
@@ -115,7 +115,7 @@ class Commands(TaskGroup):
         if ctx.resilient_parsing:  # completion does not run the `settings` callback
             try:
                 ctx.invoke(self.callback, **ctx.params)
-            except (MagnetarError, typer.BadParameter):
+            except MagnetarError, typer.BadParameter:
                 sys.exit(1)
         elif name not in self.commands and self.commands["admin"].get_command(ctx, name):  # type: ignore[attr-defined]
             ctx.fail(f"No such command {args[0]!r}. Did you mean 'admin {name}'?")

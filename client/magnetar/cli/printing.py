@@ -163,7 +163,7 @@ def iso_time(time_ms: int) -> str:
     """Format a timestamp as ISO 8601 in UTC, or as milliseconds if it is out of range."""
     try:
         found = datetime.fromtimestamp(time_ms / 1000, UTC)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{time_ms} ms"
     return found.isoformat(timespec="milliseconds")
 

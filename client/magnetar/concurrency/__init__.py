@@ -7,7 +7,7 @@
 - `batched_calls`: sends the requests of concurrent callers in one call.
 - `shielded`: lets work continue when its caller is cancelled.
 - `soft_limit`: limits concurrent work, but not beyond a time.
-- `timeouts`: timeouts that also work in a task that was cancelled before.
+- `cancellations`: tells whether the current task is being cancelled.
 - `waiters`: lets tasks wait until another task wakes them.
 - `after_fork`: makes gRPC work in forked processes.
 - `real_threads`: starts operating-system threads even if gevent has patched `threading`.

@@ -5,19 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from magnetar.errors import ConnectionFailed
 
 LINGER_S: Final = 0.01
 """How long a batch waits for more requests, if another batch with its key is in flight."""
 
-Key = TypeVar("Key", bound=Hashable)
-Request = TypeVar("Request")
-Result = TypeVar("Result")
 
-
-class _Batch(Generic[Request, Result]):
+class _Batch[Request, Result]:
     task: asyncio.Task[None]
 
     def __init__(self) -> None:
@@ -38,7 +34,7 @@ class _Batch(Generic[Request, Result]):
                 future.exception()  # its caller may be cancelled before it reads the error
 
 
-class BatchedCalls(Generic[Key, Request, Result]):
+class BatchedCalls[Key: Hashable, Request, Result]:
     """Batches the requests that have the same key. A call ends when all its callers have left.
 
     `send` gets the key, the requests, and a function that takes a request's index and its result.

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from functools import wraps
 from types import TracebackType
-from typing import Any, Protocol, Self, TypeVar
+from typing import Any, Protocol, Self
 
 
 class _Connections(Protocol):
@@ -21,10 +21,7 @@ class _Connected(Protocol):
     def _connections(self) -> _Connections: ...
 
 
-One = TypeVar("One", bound=_Connected)
-
-
-def in_own_loop(
+def in_own_loop[One: _Connected](
     close: Callable[[One], Coroutine[Any, Any, None]],
 ) -> Callable[[One], Coroutine[Any, Any, None]]:
     """Decorate a `close` method so that it runs only in the event loop that owns the object.

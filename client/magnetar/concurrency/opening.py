@@ -5,17 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Generator
 from functools import wraps
 from types import TracebackType
-from typing import Any, Concatenate, Generic, NoReturn, ParamSpec, TypeVar
+from typing import Any, Concatenate, NoReturn
 
 from magnetar.concurrency.closable import Closable
 from magnetar.errors import InvalidArgument
 
-Opened = TypeVar("Opened", bound=Closable)
-Owner = TypeVar("Owner")
-Parameters = ParamSpec("Parameters")
 
-
-class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
+class Opening[Opened: Closable](Coroutine[Any, Any, Opened]):
     """The pending result of a call such as `create_producer`.
 
     Use it with `await`, or with `async with`, which also closes the result.
@@ -78,7 +74,7 @@ class Opening(Coroutine[Any, Any, Opened], Generic[Opened]):
         return f"an `await` was forgotten; write `await client.{self._method_name}(...)`"
 
 
-def opening(
+def opening[Owner, **Parameters, Opened: Closable](
     method: Callable[Concatenate[Owner, Parameters], Coroutine[Any, Any, Opened]],
 ) -> Callable[Concatenate[Owner, Parameters], Opening[Opened]]:
     """Decorate a client method so that it returns an `Opening`."""

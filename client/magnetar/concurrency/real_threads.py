@@ -15,9 +15,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager, suppress
 from importlib import import_module
 from types import ModuleType
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 _log = logging.getLogger(__name__)
 
@@ -62,7 +60,7 @@ def thread(target: Callable[[], object], name: str) -> threading.Thread | _RealT
     return kind(target=target, name=name, daemon=True)
 
 
-def in_thread(work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
+def in_thread[Result](work: Callable[[], Result], name: str) -> asyncio.Future[Result]:
     """Run a blocking function in a new thread, and return a future for its result.
 
     Unlike an executor's thread, this thread does not delay the program's exit. The future need not
@@ -106,7 +104,9 @@ def for_grpc(grpc: ModuleType) -> Iterator[None]:
         library.threading = patched
 
 
-def wait_in_greenlet(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]) -> Result:
+def wait_in_greenlet[Result](
+    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Result]
+) -> Result:
     """Run a coroutine in another thread's loop, and wait without blocking other greenlets."""
     hub = import_module("gevent").get_hub()
     done = hub.loop.async_()

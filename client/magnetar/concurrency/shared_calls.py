@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Hashable
-from typing import Generic, TypeVar
 
 from magnetar.concurrency.shielded import shield
 
-Key = TypeVar("Key", bound=Hashable)
-Result = TypeVar("Result")
 
-
-class _Call(Generic[Result]):
+class _Call[Result]:
     def __init__(self, call: Callable[[], Awaitable[Result]]) -> None:
         self.callers = 0
         self.started = False
@@ -24,7 +20,7 @@ class _Call(Generic[Result]):
         return await call()
 
 
-class SharedCalls(Generic[Key, Result]):
+class SharedCalls[Key: Hashable, Result]:
     """Runs at most one call per key. A call is cancelled when all its callers have left."""
 
     def __init__(self) -> None:

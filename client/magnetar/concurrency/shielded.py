@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def shield(work: Awaitable[Result]) -> asyncio.Future[Result]:
+def shield[Result](work: Awaitable[Result]) -> asyncio.Future[Result]:
     """Like `asyncio.shield`, which since Python 3.14 logs even errors that another caller gets."""
     inner = asyncio.ensure_future(work)
     if inner.done():
@@ -29,7 +26,7 @@ def shield(work: Awaitable[Result]) -> asyncio.Future[Result]:
     return outer
 
 
-def shielded(work: Awaitable[Result]) -> asyncio.Future[Result]:
+def shielded[Result](work: Awaitable[Result]) -> asyncio.Future[Result]:
     """Like `shield`, but an error without a caller is not logged as never retrieved."""
     task = asyncio.ensure_future(work)
     task.add_done_callback(lambda done: done.cancelled() or done.exception())

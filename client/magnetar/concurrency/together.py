@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from itertools import chain, islice
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn
 
 from magnetar.errors import MagnetarError
 
 LAST_CHANCE_S: Final = 1.0
 """How long a connection may keep sending pending data after its task was cancelled at exit."""
-
-_Item = TypeVar("_Item")
 
 
 async def all_done(work: Iterable[Awaitable[object]]) -> None:
@@ -25,13 +23,13 @@ async def all_done(work: Iterable[Awaitable[object]]) -> None:
                 del result  # its traceback has this frame
 
 
-async def for_each(
-    visit: Callable[[_Item], Awaitable[None]], items: Iterable[_Item], at_once: int
+async def for_each[Item](
+    visit: Callable[[Item], Awaitable[None]], items: Iterable[Item], at_once: int
 ) -> None:
     """Call `visit` for each item, `at_once` at a time. The first error cancels the other calls."""
     left = iter(items)
 
-    async def work(first: _Item) -> None:
+    async def work(first: Item) -> None:
         for item in chain([first], left):
             await visit(item)
 

@@ -227,7 +227,7 @@ def check_single(buffer: Buffer) -> EntryHeader | None:
             return None
         name_end = _HEADER_BYTES + name_bytes
         name = str(buffer[_HEADER_BYTES:name_end], "utf-8")
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return None
     is_valid = (
         0 <= first == last
@@ -272,7 +272,7 @@ def check_columns(view: memoryview, header: EntryHeader) -> dict[int, int]:
             )
     if flags & Flag.SEQUENCE_IDS:
         ids = read_column(columns, starts[Flag.SEQUENCE_IDS], "q", count)
-        ordered = all(map(lt, ids, islice(ids, 1, None)))
+        ordered = all(map(lt, ids, islice(ids, 1, None), strict=False))
         if ids[0] != header.first_sequence_id or ids[-1] != header.last_sequence_id or not ordered:
             raise InvalidFrame(
                 "invalid batch: the sequence ids must increase, and the first and last id must"

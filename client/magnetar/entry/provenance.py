@@ -56,7 +56,7 @@ def parse_recipient(text: str) -> str:
         return ""
     try:
         return bytes.fromhex(text.split(":", 4)[3]).decode()
-    except (IndexError, ValueError):
+    except IndexError, ValueError:
         raise InvalidFrame(f"cannot parse the recipient of a redriven message: {text!r}") from None
 
 

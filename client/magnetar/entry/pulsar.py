@@ -136,7 +136,7 @@ def to_columns(
 ) -> bytes:
     """Encode the `count` messages of a Pulsar batch as columns. Raises InvalidFrame."""
     opaque = is_opaque(metadata)
-    messages: Sequence[tuple[AnyMetadata, bytes]]
+    messages: list[tuple[AnyMetadata, bytes]]
     if opaque:
         messages = [(metadata, bytes(payload))]
     elif metadata.HasField("messages"):

@@ -434,7 +434,9 @@ class EntryView:
         return lengths if has_absent else None, bytes(self._buffer[at : at + ends[-1]]), ends
 
 
-def _without_absent(values: list[AnyStr], lengths: Sequence[int] | None) -> Sequence[AnyStr | None]:
+def _without_absent[AnyStr: (bytes, str)](
+    values: list[AnyStr], lengths: Sequence[int] | None
+) -> Sequence[AnyStr | None]:
     if lengths is None:
         return values
     return [None if size == NO_TEXT else one for one, size in zip(values, lengths, strict=True)]

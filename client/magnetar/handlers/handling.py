@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
@@ -17,10 +17,6 @@ from magnetar.many_topics.topic_choice import Topics
 from magnetar.message import Message
 from magnetar.redelivery_backoff import Delay
 from magnetar.sending.partitioned_producer import AnyProducer
-
-Function = TypeVar("Function", bound=Handler)
-
-ReplierFunction = TypeVar("ReplierFunction", bound=Replier)
 
 STOP_TIMEOUT_S = 30.0
 REQUEST_TIMEOUT_S = 10.0
@@ -37,7 +33,7 @@ class Handling:
     create_producer: Callable[..., Coroutine[Any, Any, AnyProducer]]
     _connections: Connections
 
-    def on(
+    def on[Function: Handler](
         self,
         topics: Topics | None,
         subscription: str,
@@ -164,7 +160,7 @@ class Handling:
             topic, content, timeout, properties, partition_key
         )
 
-    def reply(
+    def reply[ReplierFunction: Replier](
         self,
         topics: Topics | None,
         subscription: str = "repliers",

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import EndOfTopic, MagnetarError
 from magnetar.handlers.adaptive_prefetch import AdaptivePrefetch
 from magnetar.handlers.key_queues import KeyQueues, PartitionQueues
@@ -247,7 +246,7 @@ class Listener:
     async def _finish_acknowledging(self) -> None:
         if self._last_acknowledgement is not None:
             with suppress(MagnetarError, TimeoutError):
-                async with timeout_after(ACKNOWLEDGE_TIMEOUT_S):
+                async with asyncio.timeout(ACKNOWLEDGE_TIMEOUT_S):
                     await self._last_acknowledgement
 
     # Handling.

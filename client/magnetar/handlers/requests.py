@@ -8,7 +8,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from magnetar.concurrency.timeouts import timeout_at
 from magnetar.enums import InitialPosition
 from magnetar.errors import (
     AlreadyClosed,
@@ -105,7 +104,7 @@ class Requests:
                 )
         try:
             deadline_s = asyncio.get_running_loop().time() + timeout_s
-            async with timeout_at(deadline_s), self._semaphore:
+            async with asyncio.timeout_at(deadline_s), self._semaphore:
                 return await self._send_request(
                     topic, content, deadline_s, properties or {}, partition_key
                 )

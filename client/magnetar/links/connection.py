@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
 from threading import local
-from typing import Any, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from cachetools import FIFOCache
@@ -25,9 +25,9 @@ from cachetools import FIFOCache
 from magnetar import request_id
 from magnetar.authentication import Authentication
 from magnetar.concurrency.after_fork import grpc
+from magnetar.concurrency.cancellations import cancellations
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.concurrency.soft_limit import SoftLimit
-from magnetar.concurrency.timeouts import cancellations, timeout_after
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -93,7 +93,6 @@ WATCH_TOPICS = SERVICE + "WatchTopics"
 MULTIPLEX = SERVICE + "Multiplex"
 MAX_MULTIPLEXED_OPENING_BYTES = 1 << 20
 
-Result = TypeVar("Result")
 
 _log = logging.getLogger(__name__)
 _HUNG_UP = re.compile("Socket closed|reset by peer|Broken pipe|End of TCP stream|_ALERT_")
@@ -345,7 +344,7 @@ class Connections:
             deadline_s,
         )
 
-    async def with_valid_credentials(
+    async def with_valid_credentials[Result](
         self, operation: Callable[[], Awaitable[Result]], deadline_s: float | None = None
     ) -> Result:
         """Run the operation, and retry it for a while if the credentials are expired or
@@ -397,7 +396,7 @@ class Connections:
                 else:
                     queued_s = self.clock.monotonic_s()
                     async with (
-                        timeout_after(attempts.left_s),
+                        asyncio.timeout(attempts.left_s),
                         self._lookups.permit(),
                         self._lookup_timeout(attempts),
                     ):
@@ -603,7 +602,7 @@ class Connections:
         self._next_watched += 1
         try:
             async with (
-                timeout_after(self.settings.attempt_timeout_s),
+                asyncio.timeout(self.settings.attempt_timeout_s),
                 self.any_broker(address) as (chosen, channel),
             ):
                 return await self.open_response_stream(channel, chosen, WATCH_TOPICS, frame)
@@ -802,7 +801,7 @@ class Connections:
             )
             try:
                 return await self._lookup_calls.look_up(route, request)
-            except (LinkLost, OperationTimeout):
+            except LinkLost, OperationTimeout:
                 self._cluster_ids.pop(channel, None)
                 raise
 
@@ -1090,7 +1089,7 @@ class Connections:
             return
         try:
             await self._hello(await self.reach(address), address)
-        except (LinkLost, OperationTimeout):
+        except LinkLost, OperationTimeout:
             self._replace_connections(address)
             raise
 

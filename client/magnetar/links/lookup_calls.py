@@ -5,13 +5,13 @@ That call times out only if the broker is silent. A slow broker sends empty fram
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from typing import NamedTuple
 
 from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.batched_calls import BatchedCalls
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, OperationTimeout
 from magnetar.links.stream import Stream
 from magnetar.runtime.clock import Clock
@@ -69,7 +69,7 @@ class LookupCalls:
 
     async def _read(self, stream: Stream) -> bytes:
         try:
-            async with timeout_after(self._timeout_s):
+            async with asyncio.timeout(self._timeout_s):
                 frame = await stream.read()
         except TimeoutError:
             raise OperationTimeout(f"no response from {stream.address}") from None

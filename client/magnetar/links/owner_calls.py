@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Callable
 from contextlib import closing
-from typing import TypeVar
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections, Open, Owner
 from magnetar.links.credential_retries import says_out_of_date
 from magnetar.links.stream import SERVICE, LinkLost
 from magnetar.wire.errors import RETRYABLE
 from magnetar.wire.options import PING_TIMEOUT_MS
-
-Reply = TypeVar("Reply")
 
 
 class OwnerCalls:
@@ -29,7 +26,7 @@ class OwnerCalls:
         self._may_be_slow = False
         """Whether a call has failed as a large reply does on a slow link. Pulls are then paced."""
 
-    async def call(
+    async def call[Reply](
         self,
         method: str,
         request: Open,
@@ -59,7 +56,7 @@ class OwnerCalls:
 
         return await self.connections.with_valid_credentials(with_retries)
 
-    async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes, None]:
+    async def stream(self, method: str, request: Open) -> AsyncGenerator[bytes]:
         """Send a request once, and yield the response frames."""
         owner = await self._find()
         try:
@@ -82,7 +79,7 @@ class OwnerCalls:
     async def _call_once(self, owner: Owner, method: str, request: Open, timeout_s: float) -> bytes:
         connections, cluster = self.connections, self._cluster
         try:
-            async with timeout_after(connections.settings.attempt_timeout_s):
+            async with asyncio.timeout(connections.settings.attempt_timeout_s):
                 channel = await connections.reach(owner.address)
         except TimeoutError as error:
             raise OperationTimeout(f"no response from {owner.address}") from error
@@ -94,7 +91,7 @@ class OwnerCalls:
             return await connections.call_owner(
                 channel, owner, SERVICE + method, request, timeout_s, is_paced=is_paced
             )
-        except (LinkLost, OperationTimeout):
+        except LinkLost, OperationTimeout:
             waited_s = connections.clock.monotonic_s() - began_s
             self._may_be_slow |= waited_s >= min(timeout_s, PING_TIMEOUT_MS / 1000) * 0.9
             raise

@@ -5,17 +5,16 @@ from __future__ import annotations
 import asyncio
 from types import TracebackType
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.links.stream import Stream
 
 
 class ReplyTimeout:
-    """Like `timeout_after`, but paused while the broker's frames wait for a link that delivers."""
+    """A timeout that pauses while the broker's frames wait for a link that delivers."""
 
     def __init__(self, stream: Stream | None, timeout_s: float) -> None:
         self._stream = stream
         self._timeout_s = timeout_s
-        self._timeout = timeout_after(None)
+        self._timeout = asyncio.timeout(None)
 
     async def __aenter__(self) -> None:
         await self._timeout.__aenter__()

@@ -7,8 +7,6 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
-
 CHECKS_PER_TIMEOUT: Final = 4
 
 
@@ -23,7 +21,7 @@ class SilenceTimeout:
     ) -> None:
         self.silence_s = silence_s
         self._frames = frames
-        self._timeout = timeout_after(limit_s)
+        self._timeout = asyncio.timeout(limit_s)
 
     async def __aenter__(self) -> SilenceTimeout:
         await self._timeout.__aenter__()

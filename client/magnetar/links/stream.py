@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import weakref
 from collections.abc import Callable
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from magnetar import __version__
 from magnetar.concurrency.after_fork import grpc
-from magnetar.concurrency.timeouts import cancellations
+from magnetar.concurrency.cancellations import cancellations
 from magnetar.errors import (
     ConnectionFailed,
     MagnetarError,
@@ -35,9 +35,6 @@ LIST_BROKERS = pb.HelloRequest(
 ).SerializeToString()
 
 
-Error = TypeVar("Error", bound=BaseException)
-
-
 class LinkLost(ConnectionFailed):
     """The connection failed without a response from a broker."""
 
@@ -53,7 +50,7 @@ class NoBroker(ConnectionFailed, NotSupported):
     """No address in the service URL belongs to a broker, so retrying would not help."""
 
 
-def without_call(error: Error) -> Error:
+def without_call[Error: BaseException](error: Error) -> Error:
     """Remove the traceback from an error of gRPC, because it refers to the call.
 
     As long as one of its calls is in memory, a closed channel keeps its connection or reconnects.

@@ -9,12 +9,12 @@ topic therefore does not wait for the whole backlog of a busy topic.
 
 from __future__ import annotations
 
+import asyncio
 from collections import deque
 from collections.abc import Callable
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import EndOfTopic, MagnetarError, OperationTimeout
 from magnetar.message import Message
@@ -25,8 +25,7 @@ TURN_MESSAGES: Final = 32
 MAX_PENDING_ERRORS: Final = 100
 """Maximum number of errors kept for the next `receive`; the oldest are dropped."""
 
-Link = TypeVar("Link", bound=ConsumerLink)
-OnError = Callable[[Link, MagnetarError], MagnetarError | None]
+type OnError[Link: ConsumerLink] = Callable[[Link, MagnetarError], MagnetarError | None]
 """A callback that handles an error of a single-topic consumer or reader.
 
 The callback returns the error to report to the application, or None to report nothing. If the error
@@ -38,7 +37,7 @@ def _ignore(*_: object) -> None:
     """Do nothing."""
 
 
-class MergedReceive(Generic[Link]):
+class MergedReceive[Link: ConsumerLink]:
     """Receives messages from a changing set of links (single-topic consumers or readers)."""
 
     def __init__(self, on_error: OnError[Link], enter: Callable[[], None] = lambda: None) -> None:
@@ -177,7 +176,7 @@ class MergedReceive(Generic[Link]):
         """
         self._enter()
         try:
-            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while not self._is_enough(enough, enough_bytes):
                     await self._receivers.wait()
         except TimeoutError as error:
@@ -213,7 +212,7 @@ class MergedReceive(Generic[Link]):
         """Wait for messages and return them. No message is lost if the call is cancelled."""
         self._enter()
         try:
-            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while not (found := self._take(max_messages, max_bytes)):
                     self._raise_pending()
                     await self._receivers.wait()

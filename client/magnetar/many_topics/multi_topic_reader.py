@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
-from typing import Generic
+from typing import Any
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.enums import InitialPosition
@@ -17,7 +17,6 @@ from magnetar.many_topics.topic_members import TopicMembers
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.reader import Reader
-from magnetar.schema import Value
 from magnetar.topic import TopicName
 
 Place = MessageId | InitialPosition
@@ -27,7 +26,7 @@ MakeReader = Callable[[TopicName, Place], Reader]
 ENDS = (MessageId.earliest, MessageId.latest)
 
 
-class MultiTopicReader(Closable, Generic[Value]):
+class MultiTopicReader[Value = Any](Closable):
     """Reads all partitions of a topic, each in order. Create it with `Client.create_reader`.
 
     Its methods take the same arguments as those of `Reader`. The reader notices a new partition

@@ -6,10 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from contextlib import suppress
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from magnetar.concurrency.closable import Closable
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry.headers import key_text
 from magnetar.entry.layout import CHUNK_PROPERTY
@@ -18,7 +17,6 @@ from magnetar.many_topics.multi_topic_reader import AnyReader
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.runtime.clock import yield_to_loop
-from magnetar.schema import Value
 
 RECHECK_S: Final = 1.0
 """After this time without a message, `refresh` checks whether the rest was deleted."""
@@ -26,7 +24,7 @@ RECHECK_S: Final = 1.0
 _log = logging.getLogger(__name__)
 
 
-class TableView(Closable, Mapping[str, Value], Generic[Value]):
+class TableView[Value = Any](Closable, Mapping[str, Value]):
     """A read-only mapping from each key of a topic to its latest value.
 
     Create it with `Client.create_table_view`. It follows the topic in the background. A tombstone
@@ -104,7 +102,7 @@ class TableView(Closable, Mapping[str, Value], Generic[Value]):
             if self._end is not None:
                 raise self._end
             try:
-                async with timeout_after(RECHECK_S):
+                async with asyncio.timeout(RECHECK_S):
                     await self._progress.wait()
             except TimeoutError:
                 wanted = await self._reader.last_message_ids()

@@ -8,9 +8,8 @@ import logging
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     AlreadyClosed,
@@ -36,16 +35,15 @@ MAX_REOPEN_BACKOFF_S: Final = 10.0
 
 _log = logging.getLogger(__name__)
 
-Link = TypeVar("Link", bound=ConsumerLink)
-Make = Callable[[TopicName, bool], Link]
+type Make[Link: ConsumerLink] = Callable[[TopicName, bool], Link]
 """A function that creates the consumer or reader of a single topic or partition.
 
 Its second argument is True if the topic was discovered later, after the initial topics were opened.
 """
-Close = Callable[[Link], Coroutine[Any, Any, None]]
+type Close[Link: ConsumerLink] = Callable[[Link], Coroutine[Any, Any, None]]
 
 
-class TopicMembers(Generic[Link]):
+class TopicMembers[Link: ConsumerLink]:
     """Keeps one link (a single-topic consumer or reader) open for each topic and partition.
 
     Links are added and removed as topics and partitions are created and deleted.
@@ -276,7 +274,7 @@ class TopicMembers(Generic[Link]):
             self._watches.by_pattern(pattern.namespace, pattern.expression, on_topics, failed)
         )
         try:
-            async with timeout_after(deadline_s - self._connections.clock.monotonic_s()):
+            async with asyncio.timeout(deadline_s - self._connections.clock.monotonic_s()):
                 await first
         except TimeoutError as error:
             raise OperationTimeout(
@@ -290,7 +288,7 @@ class TopicMembers(Generic[Link]):
         wait_s: float | None = None
         while True:
             try:
-                async with timeout_after(wait_s):
+                async with asyncio.timeout(wait_s):
                     await self._changed.wait()
             except TimeoutError:
                 pass

@@ -63,7 +63,7 @@ class Acknowledgement:
         """The error with which the acknowledgements failed, or None."""
         self._future: asyncio.Future[None] | None = None
 
-    def __await__(self) -> Generator[object, None, None]:
+    def __await__(self) -> Generator[object]:
         if not self.done:
             if self._future is None:
                 self._future = asyncio.get_running_loop().create_future()
@@ -152,7 +152,7 @@ class Acknowledgements:
     def __init__(self, groups: Iterable[Acknowledgement]) -> None:
         self.groups = list(dict.fromkeys(groups))
 
-    def __await__(self) -> Generator[object, None, None]:
+    def __await__(self) -> Generator[object]:
         for group in self.groups:
             yield from group.__await__()
 

@@ -11,7 +11,6 @@ from functools import cached_property
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import in_own_loop
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.dead_letter import ABORTED_REASON, short_reason
 from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.epoch_time import as_epoch_ms
@@ -453,7 +452,7 @@ class TopicConsumer(ConsumerLink, Consumer):
         if await self._send_last_frame(self._put_close):
             return
         with suppress(MagnetarError, TimeoutError):
-            async with timeout_after(CLOSE_GRACE_S):
+            async with asyncio.timeout(CLOSE_GRACE_S):
                 await self._request(lambda request, _: self._put_close(request))
 
     def _put_close(self, request: pb.ConsumeRequest) -> None:
@@ -677,7 +676,7 @@ class _Transactions:
     async def _follow_abort(self) -> None:
         if self._keeps_order and self._consumer._stream is not None and self._queue.abort_epoch:
             with suppress(MagnetarError, TimeoutError):
-                async with timeout_after(self._calls.connections.settings.attempt_timeout_s):
+                async with asyncio.timeout(self._calls.connections.settings.attempt_timeout_s):
                     # The response follows the broker's notice of the abort.
                     await self._consumer.begin(())
 

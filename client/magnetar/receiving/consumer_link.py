@@ -11,7 +11,6 @@ from typing import Any, NoReturn
 
 from cachetools import FIFOCache
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import (
     AlreadyClosed,
@@ -312,7 +311,7 @@ class ConsumerLink(KeptLink):
         self._connections.enter()
         queue = self._queue
         try:
-            async with timeout_after(None if timeout_millis is None else timeout_millis / 1000):
+            async with asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000):
                 while queue.count < min(enough, queue.full_at):
                     filled = enough_bytes is not None and queue.queued_bytes >= enough_bytes
                     if queue.count and (filled or self._no_more):
@@ -656,7 +655,7 @@ class ConsumerLink(KeptLink):
         self._unsent.append(fill)
         self._wake()
         with suppress(TimeoutError):
-            async with timeout_after(self._connections.settings.attempt_timeout_s):
+            async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()
         return self._closed_by_broker
 

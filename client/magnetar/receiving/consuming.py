@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
 from datetime import datetime
-from typing import Generic, Self
+from typing import Any, Self
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.concurrency.closable import Closable
@@ -16,11 +16,10 @@ from magnetar.message_id import MessageId
 from magnetar.receiving.offer import Offer
 from magnetar.receiving.poison_guard import PoisonGuard
 from magnetar.redelivery_backoff import Delay
-from magnetar.schema import Value
 from magnetar.transactions.transaction import Transaction
 
 
-class Consumer(Closable, Generic[Value]):
+class Consumer[Value = Any](Closable):
     """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
     Each message is delivered at least once. After a lost connection the consumer reconnects, and

@@ -16,7 +16,6 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import OperationTimeout
 from magnetar.message import Message
@@ -116,7 +115,7 @@ class PoisonGuard:
         """
         try:
             async with (
-                timeout_after(None if timeout_millis is None else timeout_millis / 1000) as limit,
+                asyncio.timeout(None if timeout_millis is None else timeout_millis / 1000) as limit,
                 self._lock,
             ):
                 messages = await self._next(source, max_messages, max_bytes)
@@ -159,7 +158,7 @@ class PoisonGuard:
                 self._isolation_disabled = True
                 break
             try:
-                async with timeout_after(left_s):
+                async with asyncio.timeout(left_s):
                     await self.settled.wait()
             except TimeoutError:
                 continue

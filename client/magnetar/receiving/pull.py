@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Generic
+from typing import Any
 
+from magnetar.concurrency.cancellations import cancellations
 from magnetar.concurrency.closable import Closable, in_own_loop
-from magnetar.concurrency.timeouts import cancellations
 from magnetar.concurrency.together import all_done
 from magnetar.dead_letter import short_reason
 from magnetar.errors import (
@@ -30,7 +30,6 @@ from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
 from magnetar.receiving.transactional_acknowledgements import Group, acknowledge_in
 from magnetar.redelivery_backoff import Delay, delay_ms_of
-from magnetar.schema import Value
 from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction, working
 
@@ -44,7 +43,7 @@ Messages = Message | MessageId | Sequence[Message | MessageId]
 AddMessage = Callable[[Settlement, Message | MessageId], None]
 
 
-class PullConsumer(Closable, Generic[Value]):
+class PullConsumer[Value = Any](Closable):
     """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
     Each pulled message is leased for a limited time. If the lease expires before the message is

@@ -344,7 +344,7 @@ class PullLog:
         if self._pulled:
             try:
                 await self.settle(Settlement(close=True))
-            except (SubscriptionNotFound, Unauthorized, ConsumerBusy):
+            except SubscriptionNotFound, Unauthorized, ConsumerBusy:
                 return
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from datetime import datetime
-from typing import Generic
+from typing import Any
 
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.entry import Formats
@@ -17,12 +17,11 @@ from magnetar.message_id import MessageId, stored_id
 from magnetar.receiving.consumer_link import ConsumerLink
 from magnetar.receiving.receive_queue import ReceiveQueue
 from magnetar.receiving.seeking import initial_position_of, message_id_of, put_seek, seek_request
-from magnetar.schema import Value
 from magnetar.topic import TopicName
 from magnetar.wire import broker_pb2 as pb
 
 
-class Reader(ConsumerLink, Closable, Generic[Value]):
+class Reader[Value = Any](ConsumerLink, Closable):
     """Reads a topic's messages once and in order. Create it with `Client.create_reader`.
 
     After a lost connection the reader reconnects and continues after the last message. A reader

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from magnetar.errors import InvalidArgument
-
-Content = TypeVar("Content")
 
 
 def text_of(path: Path, max_mib: int | None = None) -> str:
@@ -28,7 +25,7 @@ def text_of(path: Path, max_mib: int | None = None) -> str:
         raise InvalidArgument(f"cannot read {path}: it is not UTF-8; save it as UTF-8") from None
 
 
-class ReloadedFile(Generic[Content]):
+class ReloadedFile[Content]:
     """Caches the parsed content of a file until the file changes or is replaced."""
 
     def __init__(self, path: Path, parse: Callable[[Path], Content]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from magnetar.cluster_names import with_clusters
 from magnetar.epoch_time import as_epoch_ms
@@ -156,10 +156,7 @@ class InterceptedPartitionedProducer(Intercepting, PartitionedProducer):
     """A `PartitionedProducer` that calls interceptors."""
 
 
-Sender = TypeVar("Sender", Producer[Any], PartitionedProducer[Any])
-
-
-def configured(
+def configured[Sender: (Producer[Any], PartitionedProducer[Any])](
     producer: Sender, chain: Sequence[ProducerInterceptor], schema: Schema | None
 ) -> Sender:
     """Attach the interceptors and the schema to a producer, before it is opened."""

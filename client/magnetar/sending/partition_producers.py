@@ -133,7 +133,7 @@ class PartitionProducers:
             wanted = layout.readable_partitions if self._is_named else layout.partitions
             try:
                 return await self._open(range(wanted), layout, deadline_s)
-            except (PartitionNotFound, TopicTerminated):
+            except PartitionNotFound, TopicTerminated:
                 deadline_s = connections.clock.monotonic_s()
                 deadline_s += connections.settings.operation_timeout_s
                 self._layout = await self._released_layout(deadline_s)
@@ -154,7 +154,7 @@ class PartitionProducers:
             try:
                 async with semaphore:
                     await made[number].open(deadline_s)
-            except (PartitionNotFound, TopicTerminated):
+            except PartitionNotFound, TopicTerminated:
                 if number < layout.partitions:
                     raise
                 removed.append(number)

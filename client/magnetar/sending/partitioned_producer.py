@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import accumulate
-from typing import Any, Final, Generic
+from typing import Any, Final
 
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
@@ -22,7 +22,7 @@ from magnetar.links.topic_watch import TopicWatches
 from magnetar.murmur3 import murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.scheduled_id import ScheduledId
-from magnetar.schema import Content, Schema
+from magnetar.schema import Schema
 from magnetar.sending.batch import OVERHEAD_BYTES, Options
 from magnetar.sending.partition_producers import MakeProducer, PartitionProducers
 from magnetar.sending.partitioned_tickets import PartitionedTickets
@@ -62,7 +62,7 @@ class Routing:
     """
 
 
-class PartitionedProducer(Closable, Generic[Content]):
+class PartitionedProducer[Content = bytes](Closable):
     """Publishes to all partitions of a topic. Create it with `Client.create_producer`.
 
     Its methods take the same arguments as those of `Producer`. Order and sequence ids apply within

@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from magnetar.confluent_prefix import id_prefix, message_position
 from magnetar.errors import InvalidArgument
 from magnetar.links.connection import Connections
-from magnetar.schema import (
-    AlreadyEncoded,
-    AvroSchema,
-    JsonSchema,
-    ProtobufNativeSchema,
-    Schema,
-    Value,
-)
+from magnetar.schema import AlreadyEncoded, AvroSchema, JsonSchema, ProtobufNativeSchema, Schema
 from magnetar.topic import TopicName
 from magnetar.wire.schemas import schema_message
 
 
-class PrefixedSchema(Schema[Value]):
+class PrefixedSchema[Value](Schema[Value]):
     """One producer's schema. Its batches have no schema version, which would mean no prefix."""
 
     _prefix: bytes
@@ -57,6 +52,6 @@ class PrefixedSchema(Schema[Value]):
             self._prefix += message_position(self._schema._type.DESCRIPTOR)
 
 
-def prefixed_in(schema: Schema | None) -> PrefixedSchema | None:
+def prefixed_in(schema: Schema | None) -> PrefixedSchema[Any] | None:
     inner = schema._schema if isinstance(schema, AlreadyEncoded) else schema
     return inner if isinstance(inner, PrefixedSchema) else None

@@ -8,14 +8,13 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Any, Generic, NoReturn
+from typing import Any, NoReturn
 
 from magnetar import request_id
 from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.concurrency.closable import Closable, in_own_loop
 from magnetar.concurrency.shielded import shield
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.waiters import Waiters
 from magnetar.entry import NO_SCHEMA_VERSION, Attribute
 from magnetar.enums import ProducerAccessMode
@@ -36,7 +35,7 @@ from magnetar.links.kept_link import KeptLink
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
 from magnetar.scheduled_id import ScheduledId
-from magnetar.schema import Content, Schema
+from magnetar.schema import Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
 from magnetar.sending.payloads import TOMBSTONE, payload_of, payloads_of
@@ -54,7 +53,7 @@ from magnetar.wire.multiplex import Substream
 _log = logging.getLogger(__name__)
 
 
-class Producer(KeptLink, Closable, Generic[Content]):
+class Producer[Content = bytes](KeptLink, Closable):
     """Publishes messages to a topic. Create it with `Client.create_producer`.
 
     Messages are stored in the order of the calls. After a lost connection the producer reconnects
@@ -558,7 +557,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         """Wait for the pending messages. If that takes too long, fail them and return False."""
         limit_s = self._connections.settings.operation_timeout_s
         try:
-            async with timeout_after(None if self._core.send_timeout_s else limit_s):
+            async with asyncio.timeout(None if self._core.send_timeout_s else limit_s):
                 await self._all_settled()
         except TimeoutError:
             error = OperationTimeout(
@@ -860,7 +859,7 @@ class Producer(KeptLink, Closable, Generic[Content]):
         self._close_requested = True
         self._wake_writer()
         with suppress(TimeoutError):
-            async with timeout_after(self._connections.settings.attempt_timeout_s):
+            async with asyncio.timeout(self._connections.settings.attempt_timeout_s):
                 await self._detached.wait()
 
     def _finish(self, error: MagnetarError) -> None:

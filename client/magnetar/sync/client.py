@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
 from random import Random
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from magnetar import client as asynchronous
 from magnetar.authentication import Authentication
@@ -36,7 +36,7 @@ from magnetar.receiving.consuming import OnActiveChanged
 from magnetar.redelivery_backoff import Delay, RedeliveryBackoff
 from magnetar.redrive import RedriveReport, ignore_progress
 from magnetar.runtime.clock import Clock
-from magnetar.schema import AlreadyEncoded, Content, Schema, Value, check_schema
+from magnetar.schema import AlreadyEncoded, Schema, check_schema
 from magnetar.sending.prefixed_schema import PrefixedSchema
 from magnetar.sending.routing import MessageRouter
 from magnetar.sync.closable import Closable
@@ -52,8 +52,6 @@ from magnetar.transactions.transaction import TIMEOUT_S
 
 if TYPE_CHECKING:
     from magnetar.admin.sync import Admin
-
-Function = TypeVar("Function", bound=Callable[[Message], object])
 
 
 class Client(Closable):
@@ -155,7 +153,7 @@ class Client(Closable):
         """
         return self._run(self._client.partitions_of(topic))
 
-    def create_producer(
+    def create_producer[Content = bytes](
         self,
         topic: str,
         producer_name: str = "",
@@ -207,7 +205,7 @@ class Client(Closable):
             schema,
         )
 
-    def subscribe(
+    def subscribe[Value = Any](
         self,
         topic: Topics | None = None,
         subscription_name: str = "",
@@ -273,7 +271,7 @@ class Client(Closable):
             )
         )
 
-    def create_reader(
+    def create_reader[Value = Any](
         self,
         topic: str,
         start_message_id: Start = InitialPosition.Earliest,
@@ -306,7 +304,7 @@ class Client(Closable):
             )
         )
 
-    def create_table_view(
+    def create_table_view[Value = Any](
         self, topic: str, *, schema: Schema[Value] | None = None
     ) -> TableView[Value]:
         """Create a blocking `TableView`, which maps each key of a topic to its latest value.
@@ -315,7 +313,7 @@ class Client(Closable):
         """
         return TableView(self._run(self._client.create_table_view(topic, schema=schema)))
 
-    def create_puller(
+    def create_puller[Value = Any](
         self,
         topic: str,
         subscription_name: str,
@@ -424,7 +422,7 @@ class Client(Closable):
             )
         )
 
-    def on(
+    def on[Function: Callable[[Message], object]](
         self,
         topics: Topics | None,
         subscription: str,
@@ -476,7 +474,7 @@ class Client(Closable):
             )
         )
 
-    def reply(
+    def reply[Function: Callable[[Message], object]](
         self,
         topics: Topics | None,
         subscription: str = "repliers",

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
-from typing import Generic
+from typing import Any
 
 from magnetar.batch_receive_policy import BatchReceivePolicy
 from magnetar.enums import InitialPosition
@@ -16,13 +16,12 @@ from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.consuming import Consumer as AsyncConsumer
 from magnetar.redelivery_backoff import Delay
-from magnetar.schema import Value
 from magnetar.sync.closable import Closable
-from magnetar.sync.loop_thread import THREAD, Result
+from magnetar.sync.loop_thread import THREAD
 from magnetar.sync.transaction import Transaction, unwrapped
 
 
-class Consumer(Closable, Generic[Value]):
+class Consumer[Value = Any](Closable):
     """Receives the messages of a subscription. Create it with `Client.subscribe`.
 
     This is the blocking form of `magnetar.Consumer`, whose methods document the arguments and
@@ -290,7 +289,7 @@ class Consumer(Closable, Generic[Value]):
             except EndOfTopic:
                 return
 
-    async def _without_offer(self, action: Callable[[], Awaitable[Result]]) -> Result:
+    async def _without_offer[Result](self, action: Callable[[], Awaitable[Result]]) -> Result:
         self._consumer._offer.withdraw()
         self._running_calls += 1
         try:
@@ -298,7 +297,7 @@ class Consumer(Closable, Generic[Value]):
         finally:
             self._running_calls -= 1
 
-    def _use(self, action: Callable[[], Awaitable[Result]]) -> Result:
+    def _use[Result](self, action: Callable[[], Awaitable[Result]]) -> Result:
         return self._run(self._without_offer(action))
 
     def _call(self, action: Callable[[], object]) -> None:

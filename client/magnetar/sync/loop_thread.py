@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from magnetar.concurrency import after_fork
 from magnetar.concurrency.real_threads import thread, under_gevent, wait_in_greenlet
@@ -26,8 +26,6 @@ from magnetar.errors import (
     WrongEventLoop,
     made_before_fork,
 )
-
-Result = TypeVar("Result")
 
 MAX_POSTED: Final = 10_000
 
@@ -114,7 +112,7 @@ class LoopThread:
             except Exception:
                 _log.exception("a call in the SDK's thread failed")
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine in the event loop, and wait for its result.
 
         If the wait is interrupted, for example by Ctrl-C, the coroutine is cancelled.
@@ -149,7 +147,7 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
     while True:
         try:
             loop.run_forever()
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             _log.exception("a callback cannot end the program from the SDK's thread")
         else:
             return
@@ -203,7 +201,7 @@ class Blocking:
         else:
             THREAD.run(closing)
 
-    def _run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def _run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         """Run a coroutine in the SDK's thread and wait. Raises WrongEventLoop in a forked child."""
         if self._created_before_fork:
             work.close()

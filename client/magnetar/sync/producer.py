@@ -10,7 +10,7 @@ from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, copy_context
 from datetime import datetime, timedelta
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -18,7 +18,7 @@ from magnetar.cluster_names import with_clusters
 from magnetar.errors import AlreadyClosed, MagnetarError, ProducerQueueFull
 from magnetar.message_id import MessageId
 from magnetar.scheduled_id import ScheduledId
-from magnetar.schema import Content, Schema
+from magnetar.schema import Schema
 from magnetar.sending.batch import OVERHEAD_BYTES
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.payloads import payload_of, payloads_of
@@ -26,12 +26,11 @@ from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket as AsyncTicket
 from magnetar.sending.ticket import Tickets as AsyncTickets
 from magnetar.sync.closable import Closable
-from magnetar.sync.loop_thread import THREAD, Result
+from magnetar.sync.loop_thread import THREAD
 from magnetar.sync.reservation import Reservation
 from magnetar.sync.ticket import Tickets
 from magnetar.sync.transaction import Transaction, unwrapped
 
-AnyTicket = TypeVar("AnyTicket", AsyncTicket, AsyncTickets)
 SendCallback = Callable[[Exception | None, MessageId | ScheduledId | None], object]
 _Send = tuple[tuple[Any, ...], int, SendCallback | None, Context | None]
 """The arguments of `send`, the message's size, and the callback with its context."""
@@ -41,7 +40,7 @@ _unflushed: WeakKeyDictionary[AnyProducer, int] = WeakKeyDictionary()
 """The producers that `send_async` has used, each with the id of its process."""
 
 
-class Producer(Closable, Generic[Content]):
+class Producer[Content = bytes](Closable):
     """Publishes messages to a topic. Create it with `Client.create_producer`.
 
     This is the blocking form of `magnetar.Producer`, whose methods document the arguments and
@@ -359,11 +358,13 @@ class Producer(Closable, Generic[Content]):
             return nullcontext()
         return self._reservation.released()
 
-    def _run_queuing(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def _run_queuing[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         with self._releasing():
             return self._run(work)
 
-    async def _queued(self, queue: Callable[[], AnyTicket]) -> AnyTicket:
+    async def _queued[AnyTicket: (AsyncTicket, AsyncTickets)](
+        self, queue: Callable[[], AnyTicket]
+    ) -> AnyTicket:
         while True:
             try:
                 return queue()
@@ -388,7 +389,7 @@ def _report(
 ) -> None:
     try:
         context.run(callback, error, message_id)
-    except (SystemExit, KeyboardInterrupt):
+    except SystemExit, KeyboardInterrupt:
         _log.exception("a callback cannot end the program from the SDK's thread")
     except BaseException:
         _log.exception("a callback of send_async failed")

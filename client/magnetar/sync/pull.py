@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Generic
+from typing import Any
 
 from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull import Messages
 from magnetar.receiving.pull import PullConsumer as AsyncPullConsumer
 from magnetar.redelivery_backoff import Delay
-from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 from magnetar.sync.transaction import Transaction, unwrapped
 
 
-class PullConsumer(Closable, Generic[Value]):
+class PullConsumer[Value = Any](Closable):
     """Pulls messages from a subscription on demand. Create it with `Client.create_puller`.
 
     This is the blocking form of `magnetar.PullConsumer`, whose methods document the arguments and

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from datetime import datetime
-from typing import Generic
+from typing import Any
 
 from magnetar.enums import InitialPosition
 from magnetar.epoch_time import as_epoch_ms
@@ -12,11 +12,10 @@ from magnetar.errors import EndOfTopic
 from magnetar.many_topics.multi_topic_reader import AnyReader
 from magnetar.message import Message
 from magnetar.message_id import MessageId
-from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 
 
-class Reader(Closable, Generic[Value]):
+class Reader[Value = Any](Closable):
     """Reads a topic without a subscription. Create it with `Client.create_reader`.
 
     This is the blocking form of `magnetar.Reader`, whose methods document the arguments and

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
-from typing import Generic
+from typing import Any
 
 from magnetar.many_topics.table_view import TableView as AsyncTableView
-from magnetar.schema import Value
 from magnetar.sync.closable import Closable
 
 
-class TableView(Closable, Mapping[str, Value], Generic[Value]):
+class TableView[Value = Any](Closable, Mapping[str, Value]):
     """Maps each key of a topic to its latest value. Create it with `Client.create_table_view`.
 
     This is the blocking form of `magnetar.TableView`, which documents it in full.

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from magnetar.message import Message
-    from magnetar.schema import Schema, Value
+    from magnetar.schema import Schema
 
 _entry_ids = count()
 
 
-def make_message(
+def make_message[Value = Any](
     value: Value,
     *,
     schema: Schema[Value] | None = None,

@@ -5,7 +5,7 @@ import warnings
 
 from magnetar.wire import messaging_pb2 as magnetar_dot_wire_dot_messaging__pb2
 
-GRPC_GENERATED_VERSION = '1.69.0'
+GRPC_GENERATED_VERSION = '1.75.1'
 GRPC_VERSION = grpc.__version__
 _version_not_supported = False
 

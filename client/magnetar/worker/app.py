@@ -7,7 +7,7 @@ import inspect
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from typing import TypeVar, Unpack
+from typing import Unpack
 
 from magnetar.argument_range import check_range
 from magnetar.client import Client
@@ -30,9 +30,6 @@ from magnetar.worker.options import (
 )
 from magnetar.worker.outputs import Outputs, Publisher, check_persistent
 from magnetar.worker.signatures import name_of, result_schema_of, signature_of
-
-Function = TypeVar("Function", bound=Callable[..., object])
-Hook = TypeVar("Hook", bound=Callable[[], object])
 
 
 class App:
@@ -72,7 +69,7 @@ class App:
             raise InvalidArgument("the app is not running; use its client in a handler or a hook")
         return self._client
 
-    def on(
+    def on[Function: Callable[..., object]](
         self, topics: Topics, subscription: str, **options: Unpack[HandlerOptions]
     ) -> Callable[[Function], Function]:
         """Return a decorator that makes a function the handler of a subscription.
@@ -99,7 +96,7 @@ class App:
         defaults: HandlerOptions = {"consumer_type": ConsumerType.Shared}
         return self._binder(topics, subscription, defaults | options, None)
 
-    def function(
+    def function[Function: Callable[..., object]](
         self,
         topics: Topics,
         subscription: str,
@@ -154,7 +151,7 @@ class App:
         outputs = Outputs(name.full, output_schema, timeout_s if exactly_once else None)
         return self._binder(topics, subscription, defaults | options, outputs)
 
-    def on_start(self, hook: Hook) -> Hook:
+    def on_start[Hook: Callable[[], object]](self, hook: Hook) -> Hook:
         """Register a function without arguments, to be called before the handlers start.
 
         Args:
@@ -166,7 +163,7 @@ class App:
         self._start_hooks.append(hook)
         return hook
 
-    def on_stop(self, hook: Hook) -> Hook:
+    def on_stop[Hook: Callable[[], object]](self, hook: Hook) -> Hook:
         """Register a function without arguments, to be called after the handlers have stopped.
 
         Stop hooks run in reverse order, before the client closes. They run only if all start hooks
@@ -225,7 +222,7 @@ class App:
             for _, listener in self._listeners:
                 listener.raise_if_failed()
 
-    def _binder(
+    def _binder[Function: Callable[..., object]](
         self, topics: Topics, subscription: str, options: HandlerOptions, outputs: Outputs | None
     ) -> Callable[[Function], Function]:
         check_options(subscription, options)

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
 from itertools import count
-from typing import Any, Final, Generic, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from magnetar.client import Client
 from magnetar.entry.layout import Attribute
@@ -24,7 +24,7 @@ from magnetar.errors import (
 )
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
-from magnetar.schema import AlreadyEncoded, Schema, Value, encoded, schema_for_instances
+from magnetar.schema import AlreadyEncoded, Schema, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.partitioned_producer import AnyProducer
 from magnetar.sending.payloads import TOMBSTONE
@@ -42,7 +42,7 @@ MAX_OUTPUTS: Final = 100_000
 
 
 @dataclass(frozen=True, slots=True)
-class Output(Generic[Value]):
+class Output[Value = Any]:
     """A result of a function, with its own topic or options; see `App.function`.
 
     Args:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections import abc
 from collections.abc import Callable
 from dataclasses import dataclass, is_dataclass
@@ -131,10 +130,9 @@ def _has_records(kind: Any) -> bool:
 
 
 def _inspected(handler: Callable[..., object]) -> inspect.Signature:
-    if sys.version_info >= (3, 14):  # it evaluates annotations now, and some names may be undefined
-        from annotationlib import Format
+    from annotationlib import Format
 
-        return inspect.signature(handler, annotation_format=Format.FORWARDREF)
+    return inspect.signature(handler, annotation_format=Format.FORWARDREF)
     return inspect.signature(handler)
 
 

@@ -55,7 +55,7 @@ def test_the_blocking_client_stops_in_the_same_way(url):
             try:
                 terminate()
                 await eventually(lambda: client._client._all_listeners()._bound[0].stopping)
-            except (AssertionError, TimeoutError):
+            except AssertionError, TimeoutError:
                 await client._client.stop_listeners()
                 raise
 

@@ -199,7 +199,7 @@ async def test_each_stream_gets_all_its_payloads_in_order_before_its_end(seed):
 
     async with connected(len(written)) as (one, other, sent):
         reading = asyncio.gather(*map(read_all, other.streams.values()))
-        await asyncio.gather(*map(write_all, one.streams.values(), written))
+        await asyncio.gather(*map(write_all, one.streams.values(), written, strict=False))
 
         assert await reading == written
         for _, payloads in map(decode_multiplex, sent):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import re
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -83,7 +82,6 @@ def test_the_annotation_selects_the_arguments(handler, payload, expected):
     assert arguments(handler, payload) == expected
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are evaluated at once")
 def test_a_deferred_annotation_must_be_defined_only_if_it_selects_the_schema():
     source = "def known(job: Job) -> Missing: ...\ndef unknown(job: Missing): ..."
     exec(compile(source, "handlers.py", "exec", dont_inherit=True), names := {"Job": Job})

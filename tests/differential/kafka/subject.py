@@ -104,7 +104,7 @@ async def _observe(session: Session, do: str, is_limited: bool = False, **argume
         return await ACTIONS[do].run(session, **arguments)
     except ConnectionError:
         return {"error": "the connection was closed"}
-    except (TimeoutError, WaitTimeout):
+    except TimeoutError, WaitTimeout:
         return {"error": "no response"}
     except (AssertionError, LookupError, ValueError) as error:  # it differs, even if both fail
         return {"error": f"the step failed at {session.server.address}: {error!r}"}

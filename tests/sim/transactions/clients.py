@@ -124,7 +124,7 @@ class Client(Process):
         for _ in range(ATTEMPTS - 1):
             try:
                 return await request()
-            except (TransactionError, InvalidArgument):
+            except TransactionError, InvalidArgument:
                 raise
             except MagnetarError:
                 await self.pause(0.1)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.features.mqtt.events_pb2 import Message
 from broker.features.mqtt.retained.keys import (
@@ -36,8 +36,6 @@ MAX_PAGE_BYTES: Final = 2 << 20
 PREVIEW_BYTES: Final = 200
 READ_ATTEMPTS: Final = 16
 """One call may need several reads, and merges can replace the runs meanwhile."""
-
-Result = TypeVar("Result")
 
 
 class RetainedBrowser:
@@ -125,7 +123,7 @@ class RetainedBrowser:
         keys, following = await self._loading(lambda: self._table.search(pattern, first))
         return [*filter(self._table.size_of, keys)], following
 
-    async def _loading(self, read: Callable[[], Result]) -> Result:
+    async def _loading[Result](self, read: Callable[[], Result]) -> Result:
         """Call `read` once the entries that it needs are in memory."""
         table, entries = self._table, dict[Place, Page | bytes]()
         self._steps += 1

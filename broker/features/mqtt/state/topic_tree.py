@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
 
-Value = TypeVar("Value")
-
-
-class TopicTree(Generic[Value]):
+class TopicTree[Value]:
     """A mapping whose keys are topic filters. It has a node per level."""
 
     __slots__ = ("_children", "_value")

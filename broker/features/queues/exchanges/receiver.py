@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from broker.api.requests import Delivery
 from broker.cluster.links import link_pb2 as pb
@@ -38,7 +38,7 @@ MAX_UNREPORTED_BYTES: Final = 16 << 10
 It is below the lowest `consumer_backlog_bytes`, at which an owner waits for the report.
 """
 
-Kind: TypeAlias = "pb.Outcome.Kind.ValueType"
+type Kind = "pb.Outcome.Kind.ValueType"
 _Entry = tuple[int, int, int]
 """A ledger id, an entry id, and the subscription's epoch."""
 

@@ -293,7 +293,7 @@ def _parse_envelope(envelope: bytes) -> tuple[str, str, Properties]:
         end = key_at + 1 + envelope[key_at]
         exchange = envelope[2:key_at].decode()
         key = envelope[key_at + 1 : end].decode()
-    except (IndexError, UnicodeDecodeError):
+    except IndexError, UnicodeDecodeError:
         raise InvalidFrame("invalid message: its envelope is malformed") from None
     return exchange, key, parse_properties(envelope[end:])
 

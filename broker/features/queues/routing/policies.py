@@ -128,7 +128,7 @@ class Policy:
             if len(self.pattern.encode()) <= MAX_PATTERN_BYTES:
                 self._matcher("")
                 return
-        except (re2.error, UnicodeError):
+        except re2.error, UnicodeError:
             pass
         raise InvalidArgument(
             f"invalid pattern {quoted(self.pattern)}; give a regular expression of at most"

@@ -46,7 +46,7 @@ def _fields(data: bytes, depth: int) -> Iterator[tuple[str, Any, slice]]:
             start, name_end = at, at + 1 + data[at]
             value, at = _value(data, name_end, depth)
             yield data[start + 1 : name_end].decode(errors="replace"), value, slice(start, at)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise InvalidFrame("invalid table: a field is cut off") from None
 
 

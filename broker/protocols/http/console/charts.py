@@ -6,7 +6,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from broker.protocols.http.console import formats
 from broker.service.monitoring.history import INTERVAL_MS, BrokerSample
@@ -32,9 +32,6 @@ class _Timed(Protocol):
     def is_incomplete(self) -> bool: ...
 
 
-Sample = TypeVar("Sample", bound=_Timed)
-
-
 class Line(NamedTuple):
     label: str
     latest: str
@@ -53,7 +50,7 @@ class Chart(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Plot(Generic[Sample]):
+class Plot[Sample: _Timed]:
     """Samples on a time axis, from which several charts are drawn."""
 
     samples: Sequence[Sample]

@@ -19,7 +19,7 @@ def number(value: float) -> str:
 def time(time_ms: int) -> str:
     try:
         return f"{datetime.fromtimestamp(time_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{time_ms} ms"
 
 
@@ -35,7 +35,7 @@ def parse_time(text: str, now_ms: int, *, ahead: bool = False) -> int:
     try:
         found = datetime.fromisoformat(text.removesuffix("UTC").strip())
         return max(int(found.replace(tzinfo=found.tzinfo or UTC).timestamp() * 1000), 1)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidArgument(
             f"invalid time {quoted(text)}; write a duration such as 30m, or a time in UTC such as"
             " 2026-01-31 09:30"

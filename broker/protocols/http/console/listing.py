@@ -5,17 +5,15 @@ from __future__ import annotations
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from broker.service.administration.paging import Columns, Key
 from magnetar.admin.pages import MAX_OFFSET, PageInfo, PageRequest
 
 PAGE_ROWS: Final = 50
 
-Row = TypeVar("Row")
 
-
-class Listing(Generic[Row]):
+class Listing[Row]:
     """One page of a list. Its parameters are `NAME-filter`, `NAME-sort` and `NAME-page`.
 
     `columns` has the sort key of each column. The filter searches the first column. A `-` before a

@@ -72,7 +72,7 @@ def _indented(data: bytes, max_characters: int) -> str | None:
     try:
         source = data.decode("utf-8-sig")
         json.loads(source)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     parts, depth, length = [], 0, 0
     for match in _JSON_TOKEN.finditer(source):

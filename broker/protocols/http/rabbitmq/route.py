@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from aiohttp import web
 
@@ -25,7 +25,6 @@ from tenants.labels import check_tags
 
 Json = dict[str, Any]
 Path = Mapping[str, str]
-Value = TypeVar("Value")
 
 _KINDS: Final = {str: "a string", int: "an integer", bool: "true or false", dict: "an object"}
 
@@ -75,7 +74,7 @@ class Call:
         """The namespace of the virtual host in the path."""
         return namespace_of(self.path["vhost"])
 
-    def field(self, name: str, default: Value) -> Value:
+    def field[Value](self, name: str, default: Value) -> Value:
         """Return a field of the body, which must have the type of its default."""
         value = self.body.get(name)
         if isinstance(default, bool) and value in ("true", "false"):
@@ -145,7 +144,9 @@ class Call:
         """Return the topology of the path's namespace. Use it only until the next `await`."""
         return await self.broker.exchanges.stored_topology(self.principal, self.namespace)
 
-    async def from_topologies(self, take: Callable[[str, Topology], list[Value]]) -> list[Value]:
+    async def from_topologies[Value](
+        self, take: Callable[[str, Topology], list[Value]]
+    ) -> list[Value]:
         """Return what `take` returns for each of `namespaces` with its topology."""
         found: list[Value] = []
         for name in await self.namespaces():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from broker.schemas.confluent.conversion import Submitted
 from broker.schemas.confluent.errors import Code, Missing, Refused
@@ -17,8 +17,6 @@ from magnetar.errors import InvalidArgument
 from metadata.schema_ids import MAX_ID
 from metadata.schemas import Reference, Subject
 from serverlib.json_values import parse_json
-
-Item = TypeVar("Item")
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +61,7 @@ class Call:
             raise Refused(Code.BAD_REQUEST, f"invalid {name} {quoted(text)}; use true or false")
         return text == "true"
 
-    def page(self, items: Sequence[Item]) -> Sequence[Item]:
+    def page[Item](self, items: Sequence[Item]) -> Sequence[Item]:
         """Return the items that the query parameters `offset` and `limit` select."""
         found = {}
         for name in ("offset", "limit"):
@@ -112,7 +110,7 @@ def _number(text: str) -> int | None:
     return int(text) if re.fullmatch(r"[0-9]{1,10}", text) and int(text) <= MAX_ID else None
 
 
-def _field(fields: object, name: str, default: Item) -> Item:
+def _field[Item](fields: object, name: str, default: Item) -> Item:
     if not isinstance(fields, Mapping):
         raise Refused(Code.INVALID_SCHEMA, "a reference needs name, subject and version")
     if (value := fields.get(name)) is None:

@@ -63,7 +63,7 @@ async def _clear(call: Call) -> None:
     async for topic, subscription in _subscriptions(call):
         try:
             await call.administration.subscriptions.clear_backlog(topic, subscription)
-        except (SubscriptionNotFound, TopicNotFound):
+        except SubscriptionNotFound, TopicNotFound:
             continue
 
 
@@ -73,5 +73,5 @@ async def _unsubscribe(call: Call) -> None:
     async for topic, subscription in _subscriptions(call):
         try:
             await call.administration.subscriptions.delete(topic, subscription)
-        except (SubscriptionNotFound, TopicNotFound):
+        except SubscriptionNotFound, TopicNotFound:
             continue

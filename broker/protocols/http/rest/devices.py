@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from dataclasses import asdict
-from typing import Final
+from typing import Any, Final
 
 from broker.protocols.http.rest.models import Count, Model
 from broker.protocols.http.rest.paging import PageQuery, ScopedQuery
@@ -76,10 +76,10 @@ class RetainedPage(Model):
 
 def _message(found: device_values.RetainedMessage) -> RetainedMessage:
     try:
-        payload = {"payload": found.payload.decode()}
+        payload: dict[str, Any] = {"payload": found.payload.decode()}
     except UnicodeDecodeError:
         payload = {"payload_base64": b64encode(found.payload).decode()}
-    return RetainedMessage(**asdict(found) | {"payload": None} | payload)
+    return RetainedMessage(**{**asdict(found), "payload": None, **payload})
 
 
 @ROUTES.add("GET", "/admin/v2/devices", ops.Devices.list, query=DeviceQuery)
@@ -127,7 +127,7 @@ async def _list_retained(call: Call) -> RetainedPage:
         after=query.after,
     )
     nodes = [
-        RetainedNode(**asdict(one) | {"message": one.message and _message(one.message)})
+        RetainedNode(**{**asdict(one), "message": one.message and _message(one.message)})
         for one in found.nodes
     ]
     return RetainedPage(nodes=nodes, next_after=found.next_after, problem=found.problem)

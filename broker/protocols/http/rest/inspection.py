@@ -163,7 +163,7 @@ async def _search(call: Call) -> Matches:
 
 def _state(one: SubscriptionTrace) -> StateInSubscription:
     ids = {"dead_letter_id": one.dead_letter_id, "message_id": one.message_id}
-    return StateInSubscription(**asdict(one) | {name: x and str(x) for name, x in ids.items()})
+    return StateInSubscription(**{**asdict(one), **{name: x and str(x) for name, x in ids.items()}})
 
 
 @ROUTES.add("GET", f"{TOPIC}/trace/{{messageId}}", ops.RoutedTrace.of)

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 from inspect import get_annotations
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 
 from broker.api.requests import Principal
 from broker.protocols.http.credentials import MESSAGING
@@ -21,7 +21,6 @@ TEXT: Final = "text/plain"
 BYTES: Final = "application/octet-stream"
 
 Method = Literal["GET", "PUT", "POST", "DELETE"]
-Handler = TypeVar("Handler", bound=Callable[[Any], Awaitable[object]])
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,7 +96,7 @@ class RouteTable:
     def __iter__(self) -> Iterator[Route]:
         return iter(self._routes)
 
-    def add(
+    def add[Handler: Callable[[Any], Awaitable[object]]](
         self,
         method: Method,
         path: str,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from http import HTTPStatus
@@ -40,7 +41,6 @@ from broker.service.administration import operations as ops
 from broker.service.administration.limits import PAGE_ITEMS_MAX
 from magnetar.admin.placement_values import MAX_LEDGERS, TopicPlacement
 from magnetar.admin.topic_values import CompactionStats, TopicStats, TopicSummary
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import (
     InvalidArgument,
     MagnetarError,
@@ -327,7 +327,7 @@ async def _add_mark_delete_positions(call: Call, internal: Internal) -> None:
         if not cursor.messages_backlog:
             cursor.mark_delete_position = internal.last_confirmed_entry
     with suppress(TimeoutError):  # the statistics must not wait for failed storage
-        async with timeout_after(POSITIONS_TIMEOUT_S):
+        async with asyncio.timeout(POSITIONS_TIMEOUT_S):
             for name, cursor in internal.cursors.items():
                 with suppress(MagnetarError):
                     if cursor.messages_backlog and (

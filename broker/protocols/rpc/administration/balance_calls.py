@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 
 from google.protobuf.message import Message
@@ -13,9 +14,8 @@ from broker.service.administration import operations as ops
 from broker.service.administration.operations import AdministrationApi
 from broker.settings import BrokerLimits
 from magnetar.admin.codec import fill, read
-from magnetar.admin.transport import Reply, invoke
+from magnetar.admin.transport import invoke
 from magnetar.admin.values import BrokerLoad
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import NotOwner, OperationTimeout
 from magnetar.wire import admin_pb2 as pb
 from metadata.brokers import BrokerRegistration
@@ -93,12 +93,12 @@ class GrpcPeer:
         reply = await self._call("TakeOverTopics", request, pb.TakeOverTopicsReply)
         return list(reply.topics)
 
-    async def _call(
+    async def _call[Reply: Message](
         self, method: str, request: Message, kind: type[Reply], extra_s: float = 0.0
     ) -> Reply:
         timeout_s = self._limits.call_timeout_s + extra_s
         try:
-            async with timeout_after(timeout_s):
+            async with asyncio.timeout(timeout_s):
                 return await invoke(self._transport, method, request, kind)
         except TimeoutError:
             raise OperationTimeout(

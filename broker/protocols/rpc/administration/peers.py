@@ -21,7 +21,7 @@ from broker.service.administration.limits import CONNECT_TIMEOUT_S
 from broker.service.administration.partitions.operation_values import PeerAdministration
 from broker.service.administration.routing import OwnerUnreachable
 from magnetar.admin.transport import SERVICE, Transport
-from magnetar.concurrency.timeouts import cancellations, timeout_after
+from magnetar.concurrency.cancellations import cancellations
 from magnetar.errors import ConnectionFailed, NotSupported, OperationTimeout
 from magnetar.links.stream import without_call
 
@@ -164,7 +164,7 @@ class _ForwardingTransport:
 
     async def _connect(self, peer: _Peer) -> None:
         try:
-            async with timeout_after(CONNECT_TIMEOUT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await peer.channel.channel_ready()
         except (TimeoutError, grpc.aio.AioRpcError) as error:
             self._peers.retire(self._address, peer)

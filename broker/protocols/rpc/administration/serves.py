@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.service.administration import operations as ops
-
-Handler = TypeVar("Handler", bound=Callable[..., object])
 
 OPERATIONS: Final[dict[str, ops.Operation]] = {}
 """By the name of the call."""
 
 
-def serves(operation: ops.Declared) -> Callable[[Handler], Handler]:
+def serves[Handler: Callable[..., object]](operation: ops.Declared) -> Callable[[Handler], Handler]:
     """Authorize and audit a call as `operation`, the method that its handler calls."""
 
     def register(handler: Handler) -> Handler:

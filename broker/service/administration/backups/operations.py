@@ -85,4 +85,4 @@ class Backups:
 
 
 def _run(progress: BackupProgress) -> BackupRun:
-    return BackupRun(**asdict(progress) | {"state": progress.state.value})
+    return BackupRun(**{**asdict(progress), "state": progress.state.value})

@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.access.control import AccessControl
 from broker.access.stored_identity import roles_of
@@ -35,9 +35,6 @@ READS_AT_ONCE: Final = 32
 COLUMNS: Final = Columns[RoleSummary](
     attrgetter("role"), {name: attrgetter(name) for name in ("role", "stored", "permissions")}
 )
-
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 
 
 class Roles:
@@ -196,7 +193,9 @@ def _held_in(record: NamespaceRecord) -> Iterator[HeldPermission]:
         yield HeldPermission(place, patterns.role, patterns=patterns)
 
 
-async def _each(read: Callable[[Item], Awaitable[Result]], items: Sequence[Item]) -> list[Result]:
+async def _each[Item, Result](
+    read: Callable[[Item], Awaitable[Result]], items: Sequence[Item]
+) -> list[Result]:
     found: list[Result] = []
     for start in range(0, len(items), READS_AT_ONCE):
         found += await asyncio.gather(*map(read, items[start : start + READS_AT_ONCE]))

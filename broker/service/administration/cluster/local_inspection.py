@@ -6,7 +6,7 @@ import asyncio
 import heapq
 from collections.abc import AsyncIterator, Collection, Iterable
 from dataclasses import replace
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
@@ -71,7 +71,6 @@ class _Named(Protocol):
     def name(self) -> str: ...
 
 
-Item = TypeVar("Item", bound=_Named)
 Suspect = Topic | InventoryTopic | LoadFailure
 
 
@@ -207,7 +206,7 @@ class LocalInspection:
         return topic_without_clients(stats)
 
 
-async def visible(
+async def visible[Item: _Named](
     topics: Iterable[Item], prefix: str, access: AccessControl
 ) -> AsyncIterator[Item]:
     """Yield the topics below `prefix` whose statistics the current principal may see."""

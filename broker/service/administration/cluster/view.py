@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Collection
 from contextlib import suppress
@@ -23,7 +24,6 @@ from broker.service.monitoring.usage import TopicUsage, whole_topics
 from ledger.offload.generations import Generations
 from ledger.repair.roster import Roster
 from magnetar.admin.values import BookieInfo
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import LedgerNotFound, MetadataError, NotFound
 from magnetar.ids import LedgerId
 from metadata.bookie_marks import marks_of
@@ -132,7 +132,7 @@ class ClusterView:
         times_ms = range(now_ms - span_ms // step_ms * step_ms, now_ms + 1, step_ms)
 
         async def fetch(broker: Owner, _name: str) -> list[OwnerHistory]:
-            async with timeout_after(BRIEF_TIMEOUT_S):
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
                 return await broker.inspection.topic_history(topics, key, times_ms.start, step_ms)
 
         with acting_as(SYSTEM):  # a permission on a group or queue does not name its topics
@@ -146,7 +146,7 @@ class ClusterView:
         repository = PartitionedTopicRepository(self._store)
         records = {}
         with suppress(MetadataError, TimeoutError):  # the present owners' histories need none
-            async with timeout_after(BRIEF_TIMEOUT_S):
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
                 for topic in topics:
                     if topic.startswith("persistent:"):
                         with suppress(NotFound):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
@@ -15,7 +16,6 @@ from broker.service.administration.definitions.services import Services
 from broker.topic.retention.holds import FIRST_SUBSCRIPTION
 from magnetar.abridge import quoted
 from magnetar.admin.acl_values import AclFilter
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import for_each
 from magnetar.errors import MagnetarError, ResourceNotFound
 from serverlib.in_turns import in_turns
@@ -70,7 +70,7 @@ class Effects:
                 counts[index] = await self._waiting(namespace, queue, is_new=is_new)
 
         with suppress(TimeoutError):
-            async with timeout_after(COUNT_TIMEOUT_S):
+            async with asyncio.timeout(COUNT_TIMEOUT_S):
                 await for_each(count, range(len(self._limited)), COUNTS_AT_ONCE)
         async for index, (namespace, queue, limits, _) in in_turns(enumerate(self._limited)):
             for key, limit in limits.items():

@@ -6,7 +6,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource, namespace_resource
@@ -36,7 +36,6 @@ FORMAT_VERSION: Final = "4.2.5"
 _SECTIONS: Final = ("parameters", "policies", "queues", "exchanges", "bindings", OWN_DEFAULTS)
 _ALGORITHMS: Final = {20: "md5", 36: "sha256", 68: "sha512"}
 """By the size of the salt and the hash."""
-_Item = TypeVar("_Item")
 
 
 def permission_fields(namespace: str, permission: PatternPermission) -> Json:
@@ -203,9 +202,9 @@ def _fields(item: object, *names: str) -> Json:
     return {name: getattr(item, name) for name in names}
 
 
-async def _all(
-    page_of: Callable[[str, str], Awaitable[tuple[list[_Item], str]]], namespace: str
-) -> list[_Item]:
+async def _all[Item](
+    page_of: Callable[[str, str], Awaitable[tuple[list[Item], str]]], namespace: str
+) -> list[Item]:
     found, page = await page_of(namespace, "")
     while page:
         more, page = await page_of(namespace, page)

@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.access.audit import audited
 from broker.access.context import require_principal
@@ -36,10 +36,9 @@ MAX_VALUES: Final = 3_000_000
 MAX_LARGE_DOCUMENTS: Final = 2
 
 _THREAD: Final = ThreadPoolExecutor(1, "definitions")
-_Result = TypeVar("_Result")
 
 
-async def off_loop(convert: Callable[[], _Result]) -> _Result:
+async def off_loop[Result](convert: Callable[[], Result]) -> Result:
     """Convert a document on a thread, after all earlier ones."""
     return await asyncio.get_running_loop().run_in_executor(_THREAD, convert)
 

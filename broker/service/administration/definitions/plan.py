@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import astuple, replace
 from enum import IntEnum, auto
 from functools import partial
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.access.context import require_principal
 from broker.access.rules import SET_LIMITS, Resource, namespace_resource
@@ -48,7 +48,6 @@ from tenants.tenant_limits import NO_LIMITS, TenantLimits, limits_of
 from tenants.users import user_name
 
 AT_ONCE: Final = 32
-_Item = TypeVar("_Item")
 
 
 class Phase(IntEnum):
@@ -476,8 +475,8 @@ async def _unless_it_exists(create: Callable[[], Awaitable[object]]) -> None:
         await create()
 
 
-def _unique(items: list[_Item], key: Callable[[_Item], tuple[Hashable, ...]]) -> Iterable[_Item]:
-    found: dict[Hashable, _Item] = {}
+def _unique[Item](items: list[Item], key: Callable[[Item], tuple[Hashable, ...]]) -> Iterable[Item]:
+    found: dict[Hashable, Item] = {}
     for one in items:
         if found.setdefault(key(one), one) != one:
             raise InvalidArgument(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from broker.access.context import require_principal
 from broker.access.rules import CONSUME, PRODUCE
@@ -22,8 +21,6 @@ from magnetar.admin.device_values import Device, DeviceList, RetainedMessage, Re
 from magnetar.admin.pages import PageRequest
 from magnetar.errors import InvalidArgument
 from magnetar.topic import TopicName
-
-Result = TypeVar("Result")
 
 
 class Devices:
@@ -92,7 +89,7 @@ class Devices:
         name = TopicName.parse(topic)
         await self._broker.mqtt.permit(require_principal(), operation, name, mqtt_filter)
 
-    async def _at_owner(
+    async def _at_owner[Result](
         self, topic: str, call: Callable[[DeviceOperations, str], Awaitable[Result]]
     ) -> Result:
         name = (await self._routing.names(topic))[0]

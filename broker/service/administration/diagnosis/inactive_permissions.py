@@ -11,7 +11,7 @@ from broker.service.broker import Broker
 from broker.service.doctor.findings import NOTE
 from broker.service.doctor.permission_rules import inactive, shared
 from magnetar.abridge import quoted
-from magnetar.admin.acl_values import Acl
+from magnetar.admin.acl_values import Acl, PatternPermission
 from magnetar.admin.inspection_values import Finding
 from magnetar.errors import InvalidTopicName, NotFound
 from magnetar.runtime.clock import yield_to_loop
@@ -20,14 +20,7 @@ from metadata.store import MetadataStore
 from metadata.tenants import Grant, NamespaceRepository, TenantRepository
 from metadata.users import are_separate
 from tenants.roles import tenant_role
-from tenants.spellings import (
-    Entry,
-    holder_of,
-    on_queue_topic,
-    plain_name,
-    role_spelling,
-    with_holder,
-)
+from tenants.spellings import holder_of, on_queue_topic, plain_name, role_spelling, with_holder
 
 
 class InactivePermissions:
@@ -57,7 +50,9 @@ class InactivePermissions:
             await self._add(found, place, [acl for acl in record.acls if acl.permission == "allow"])
             await self._add(found, place, record.pattern_permissions)
 
-    async def _add(self, found: list[Finding], place: str, entries: Sequence[Entry]) -> None:
+    async def _add[Entry: (str, Grant, Acl, PatternPermission)](
+        self, found: list[Finding], place: str, entries: Sequence[Entry]
+    ) -> None:
         tenant = place.partition("/")[0]
         stored = {*entries}
         for entry in entries:
@@ -91,7 +86,9 @@ class InactivePermissions:
             return [tenant_role(tenant, name), name]
         return [name] if homes and given.count("/") != 1 else []
 
-    async def _means_queue(self, namespace: str, entry: Entry) -> bool:
+    async def _means_queue[Entry: (str, Grant, Acl, PatternPermission)](
+        self, namespace: str, entry: Entry
+    ) -> bool:
         """Return whether no topic can have the name, or the topic of such a queue exists."""
         try:
             TopicName.parse(f"{namespace}/{_local(entry)}")

@@ -44,7 +44,6 @@ from broker.topic.replication.replicator import connecting_to
 from ledger.reader import LOST
 from magnetar.admin.inspection_values import Finding
 from magnetar.admin.topic_values import TopicStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError, MetadataError, TopicNotFound
 from magnetar.topic import TopicName
 from metadata.replication_lag import PeerLag, by_peer
@@ -95,7 +94,7 @@ class Diagnosis:
         if topic:
             await self._broker.permit(require_principal(), STATS, Resource.named(topic=topic))
         try:
-            async with timeout_after(METADATA_TIMEOUT_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 await self._cluster.servers(0)
         except (TimeoutError, MetadataError) as error:
             reason = str(error) or f"no response within {METADATA_TIMEOUT_S:g} s"
@@ -146,7 +145,7 @@ class Diagnosis:
         policies: dict[str, str] = {}
         topics = {one.topic for one in found if subscription_rules.suggests_dead_letters(one)}
         with suppress(TimeoutError, MagnetarError):
-            async with timeout_after(METADATA_TIMEOUT_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 for topic in topics:
                     resolved = await self._broker.resolver.resolve(TopicName.parse(topic).base)
                     policies[topic] = resolved.dead_letter_policies
@@ -177,7 +176,7 @@ class Diagnosis:
         if not await self._broker.access.allows(require_principal(), "backups.list", Resource()):
             return []
         try:
-            async with timeout_after(METADATA_TIMEOUT_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 record = await self._broker.parts.backups.records.read()
         except (TimeoutError, MagnetarError) as error:
             return [not_checked("the backups", str(error) or "timeout", NOTE)]
@@ -186,7 +185,7 @@ class Diagnosis:
     async def _inactive_permissions(self) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with timeout_after(METADATA_TIMEOUT_S):
+            async with asyncio.timeout(METADATA_TIMEOUT_S):
                 await self._inactive.add_all(found)
         except (TimeoutError, MagnetarError) as error:
             found.append(not_checked("some permissions", str(error) or "timeout", NOTE))
@@ -198,7 +197,7 @@ class Diagnosis:
     async def _outdated_configs(self, topic: str, of_all: bool) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with timeout_after(TOPIC_TIMEOUT_S):
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 if not topic and of_all:
                     await self._outdated.add_all(found)
                 elif topic:
@@ -219,7 +218,7 @@ class Diagnosis:
     async def _short_of_partitions(self, topic: str) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with timeout_after(TOPIC_TIMEOUT_S):
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 await self._automatic.add_findings(found, topic)
         except (TimeoutError, MagnetarError) as error:
             found.append(not_checked("the load of partitions", str(error) or "timeout", NOTE))
@@ -228,7 +227,7 @@ class Diagnosis:
     async def _tenants_at_limits(self, topic: str) -> list[Finding]:
         found: list[Finding] = []
         try:
-            async with timeout_after(TOPIC_TIMEOUT_S):
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 await self._limits.add_findings(found, topic and TopicName.parse(topic).tenant)
         except (TimeoutError, MagnetarError) as error:
             found.append(not_checked("some tenants' limits", str(error) or "timeout", NOTE))
@@ -238,9 +237,9 @@ class Diagnosis:
         if not topic:
             return []
         try:
-            async with timeout_after(TOPIC_TIMEOUT_S):
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 stats = await self._topics.stats(topic)
-        except (TopicNotFound, InvalidArgument):
+        except TopicNotFound, InvalidArgument:
             raise
         except LOST as error:
             return [topic_rules.damaged(TopicName.parse(topic).full, str(error))]
@@ -251,7 +250,7 @@ class Diagnosis:
         if any(one.code == Code.SPACE_KEPT for one in found):  # the ledgers would say the same
             return found
         try:
-            async with timeout_after(TOPIC_TIMEOUT_S):
+            async with asyncio.timeout(TOPIC_TIMEOUT_S):
                 return [*found, *topic_rules.of_space(await self._topics.why_space(topic))]
         except (TimeoutError, MagnetarError) as error:
             return [*found, not_checked("the topic's ledgers", str(error) or "timeout", NOTE)]

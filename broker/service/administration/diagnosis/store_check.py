@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Final
 
 from broker.service.administration.clients.privacy import may_see_store
@@ -11,7 +12,6 @@ from broker.service.doctor.findings import NOTE
 from broker.service.doctor.server_rules import not_checked
 from ledger.offload.failures import Failure
 from magnetar.admin.inspection_values import Finding
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MetadataError
 from metadata.offloads import ObjectStoreRepository
 from metadata.store import MetadataStore
@@ -26,7 +26,7 @@ async def store_findings(broker: Broker, metadata: MetadataStore) -> list[Findin
     name, offloading = broker.settings.broker_id, broker.parts.offloading
     shows_store = await may_see_store(broker.access)
     try:
-        async with timeout_after(STORE_TIMEOUT_S):
+        async with asyncio.timeout(STORE_TIMEOUT_S):
             if offloading is None:
                 is_used = await ObjectStoreRepository(metadata).read() is not None
                 return [offload_rules.store_missing(name)] if is_used else []

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from broker.api.internal_topics import GROUP_TOPICS, is_reserved
 from broker.features.groups.views import EMPTY, SHARE
@@ -29,7 +29,6 @@ from broker.service.monitoring.usage import base_name
 from magnetar.admin.group_values import GroupList, GroupSummary
 from magnetar.admin.pages import PageRequest
 from magnetar.admin.topic_values import GroupStats, TopicStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidTopicName, MagnetarError, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 from magnetar.topic import TopicName
@@ -37,8 +36,6 @@ from metadata.brokers import KAFKA
 
 MEMBERS_TIMEOUT_S: Final = 1.0
 """How long the statistics of a topic wait for the coordinators of its groups."""
-
-Report = TypeVar("Report", CoordinatorGroups, PartitionLags)
 
 
 class _Listed(NamedTuple):
@@ -135,12 +132,12 @@ class GroupListing:
         is_complete = not has_port
 
         async def ask(owner: Owner, _: str) -> Sequence[TopicGroups]:
-            async with timeout_after(MEMBERS_TIMEOUT_S):
+            async with asyncio.timeout(MEMBERS_TIMEOUT_S):
                 return await owner.inspection.groups.of_topics(wanted)
 
         if has_port:
             with suppress(MagnetarError, TimeoutError):
-                async with timeout_after(MEMBERS_TIMEOUT_S):
+                async with asyncio.timeout(MEMBERS_TIMEOUT_S):
                     wanted = [one.base.full for one in names if await self._may_have_groups(one)]
                 if wanted:
                     reports, silent = await self._routing.at_every_broker(ask)
@@ -160,7 +157,7 @@ class GroupListing:
         return False
 
 
-def _current(reports: Iterable[Report]) -> list[Report]:
+def _current[Report: (CoordinatorGroups, PartitionLags)](reports: Iterable[Report]) -> list[Report]:
     """Keep one report for each topic. That of its owner replaces one from its stored state."""
     found: dict[str, Report] = {}
     for one in reports:

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from broker.access.context import require_principal
 from broker.access.control import AccessControl
@@ -53,8 +53,6 @@ from metadata.topics import TopicRecord
 ITEMS_PER_TURN: Final = 250
 """The number of groups or topics to go through before yielding to the event loop."""
 PERSISTENT: Final = "persistent://"
-
-Item = TypeVar("Item")
 
 
 class Visibility:
@@ -312,7 +310,7 @@ def _is_coordinator(topic: str, prefix: str) -> bool:
     return is_below and local_name(topic) in GROUP_TOPICS
 
 
-async def _in_turns(items: Iterable[Item]) -> AsyncIterator[Item]:
+async def _in_turns[Item](items: Iterable[Item]) -> AsyncIterator[Item]:
     for number, item in enumerate([*items], 1):
         yield item
         if number % ITEMS_PER_TURN == 0:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final, TypeVar
+from typing import Final
 
 from broker.access.context import acting_as, require_principal
 from broker.access.rules import CONSUME, LOOKUP, Resource
@@ -34,7 +35,6 @@ from broker.service.doctor.findings import counted
 from magnetar.abridge import quoted
 from magnetar.admin.admin import Admin
 from magnetar.admin.group_values import GroupDetails, GroupPartition, OffsetChange, OffsetReset
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import (
     InvalidArgument,
@@ -53,7 +53,6 @@ from tenants.acl_index import DESCRIBE, READ
 PARTITIONS_TIMEOUT_S: Final = 6.0
 """How long a call waits for the group's partitions. The command line gives up after 10 s."""
 
-Result = TypeVar("Result")
 Key = tuple[str, int]
 """A topic's name in the namespace, and a partition's index."""
 
@@ -169,7 +168,7 @@ class ConsumerGroups:
             lambda admin: admin.groups.delete(group, namespace=namespace),
         )
 
-    async def _at_coordinator(
+    async def _at_coordinator[Result](
         self,
         namespace: str,
         group: str,
@@ -284,7 +283,7 @@ class ConsumerGroups:
                     found[key] = error
 
         with acting_as(SYSTEM), suppress(TimeoutError):
-            async with timeout_after(PARTITIONS_TIMEOUT_S):
+            async with asyncio.timeout(PARTITIONS_TIMEOUT_S):
                 await all_done(work() for _ in range(MAX_CONCURRENT_PARTITIONS))
         return found
 

@@ -28,7 +28,6 @@ from broker.service.administration.partitions.operation_values import Prepared, 
 from broker.service.administration.routing import Owner, Routing
 from broker.service.broker import Broker
 from broker.topic.state.subscription_name import SEPARATOR, group_of
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import AlreadyExists, ConnectionFailed, MagnetarError, SubscriptionNotFound
 from magnetar.links.backoff import Backoff
 from magnetar.topic import TopicName
@@ -235,7 +234,7 @@ class PartitionedOperations:
         try:
             while True:
                 with contextlib.suppress(TimeoutError):
-                    async with timeout_after(broker.settings.limits.topic_scan_interval_s):
+                    async with asyncio.timeout(broker.settings.limits.topic_scan_interval_s):
                         await self._needs_resume.wait()
                 await broker.clock.sleep(RETRY_S)
                 self._needs_resume.clear()

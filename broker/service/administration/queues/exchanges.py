@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import astuple
 from hashlib import sha256
 from heapq import nsmallest
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from broker.access.context import require_principal
 from broker.access.rules import Resource
@@ -48,8 +48,6 @@ from magnetar.runtime.clock import yield_to_loop
 PAGE_ITEMS: Final = 500
 MATCHES_PER_TURN: Final = 2_000
 """The number of names to compare with a pattern before yielding to the event loop."""
-
-Item = TypeVar("Item")
 
 
 def routing_resource(
@@ -315,7 +313,7 @@ def _policy_info(one: Policy, matched_queues: int) -> QueuePolicy:
     return QueuePolicy(one.name, *rules, one.is_operator, matched_queues)
 
 
-def _page(
+def _page[Item](
     items: Iterable[Item], key: Callable[[Item], list[str]], page: str
 ) -> tuple[list[Item], str]:
     last = page.split(".") if page else []

@@ -13,7 +13,6 @@ from broker.features.queues.routing.values import Change
 from broker.service.administration.limits import ALL_BROKERS_TIMEOUT_S
 from broker.service.broker import Broker
 from broker.service.monitoring.inventory import InventoryTopic
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MagnetarError, NotFound, TopicNotFound
 from metadata.store import MetadataStore
 from metadata.topics import TopicRecord, TopicRepository
@@ -57,7 +56,7 @@ class Topologies:
         broker, name = self._broker, topology_topic(namespace).full
         asked: str = broker.settings.broker_id
         try:
-            async with timeout_after(ALL_BROKERS_TIMEOUT_S):
+            async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
                 record, _ = await self._topics.get(name)
                 if record.owner is None or record.deleting:
                     return
@@ -67,9 +66,9 @@ class Topologies:
                     topology = read.by_topic.get(name)
                 elif (asked := record.owner.broker_id) not in silent:
                     topology = await self._router.topology(namespace)
-        except (NotFound, TopicNotFound):
+        except NotFound, TopicNotFound:
             return
-        except (TimeoutError, MagnetarError):
+        except TimeoutError, MagnetarError:
             topology = None
         if topology is None:
             found.unanswered[asked] = f"it could not read the queues and exchanges of {namespace}"

@@ -21,7 +21,6 @@ from broker.service.administration.routing import Owner, Routing
 from broker.service.monitoring.usage import QueueUsage, TopicUsage
 from magnetar.abridge import quoted
 from magnetar.admin.exchange_values import QueueStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import ConnectionFailed, MagnetarError, ResourceNotFound, TopicNotFound
 from magnetar.runtime.clock import yield_to_loop
 
@@ -119,7 +118,7 @@ class QueueView:
                     missing.remove(index)
 
         with suppress(TimeoutError):
-            async with timeout_after(ALL_BROKERS_TIMEOUT_S):
+            async with asyncio.timeout(ALL_BROKERS_TIMEOUT_S):
                 to_load = unloaded if needs_all else unloaded[:MAX_LOADS]
                 await asyncio.gather(*map(complete, loaded + to_load))
         if needs_all and missing:

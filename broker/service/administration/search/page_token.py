@@ -47,7 +47,7 @@ class SearchState:
                 and all(_is_number(one, -1) for one in position)
             ):
                 return cls(topic_id, name, partition, SearchPosition(*position), *counts)
-        except (ValueError, TypeError, RecursionError):
+        except ValueError, TypeError, RecursionError:
             pass
         raise InvalidArgument(
             f"invalid page token {quoted(token)}; use one from an earlier response of this search"

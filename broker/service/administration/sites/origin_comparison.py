@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from magnetar.admin.topic_values import TopicStats
 from magnetar.admin.topics import Topics
 from magnetar.admin.transport import Transport
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.concurrency.together import all_done
 from magnetar.errors import MagnetarError
 
@@ -70,12 +70,12 @@ class OriginComparison:
     async def _ask(self, cluster: str) -> None:
         try:
             if cluster != self._own_name:
-                async with timeout_after(ANSWER_TIMEOUT_S):
+                async with asyncio.timeout(ANSWER_TIMEOUT_S):
                     await Topics(self._transport(cluster)).list(self._namespace, page_size=1)
             self._running.add(cluster)
-            async with timeout_after(STATISTICS_TIMEOUT_S):
+            async with asyncio.timeout(STATISTICS_TIMEOUT_S):
                 self._topics[cluster] = await self._statistics(cluster)
-        except (MagnetarError, TimeoutError):
+        except MagnetarError, TimeoutError:
             return  # the target is active already, so the failover must not fail
 
 

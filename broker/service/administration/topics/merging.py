@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from broker.topic.lag_meter import sum_of_lags
 from broker.topic.publishing.duplicates import SAME
@@ -95,7 +95,9 @@ def sum_of_topics(topic: str, partitions: Sequence[TopicStats]) -> TopicStats:
 
     A count that is unknown (-1) in any partition is unknown in the sum.
     """
-    sums = {field: sum(getattr(part, field) for part in partitions) for field in _SUMMED_OF_TOPIC}
+    sums: dict[str, Any] = {
+        field: sum(getattr(part, field) for part in partitions) for field in _SUMMED_OF_TOPIC
+    }
     return TopicStats(
         topic=topic,
         created_ms=min((one.created_ms for one in partitions if one.created_ms), default=0),
@@ -285,7 +287,7 @@ def group_of_members(name: str, members: Sequence[SubscriptionStats]) -> Subscri
 
 def _sum_of(name: str, parts: Sequence[SubscriptionStats]) -> SubscriptionStats:
     reasons = dict.fromkeys(reason for one in parts for reason in one.blocked)
-    sums = {field: sum(getattr(one, field) for one in parts) for field in SUMMED}
+    sums: dict[str, Any] = {field: sum(getattr(one, field) for one in parts) for field in SUMMED}
     return replace(
         parts[0],
         name=name,

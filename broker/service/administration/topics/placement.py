@@ -90,7 +90,7 @@ class Placement:
             return max(space.entries, record.fragments[-1].first_entry)  # the record is newer
         try:
             return (await self._ledgers.preview(record.ledger_id)).last_entry + 1
-        except (EntryUnknown, LedgerNotFound):
+        except EntryUnknown, LedgerNotFound:
             return UNKNOWN
 
 

@@ -6,7 +6,7 @@ import asyncio
 import heapq
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from cachetools import LRUCache
 
@@ -32,8 +32,6 @@ NAME_BLOCKS: Final = 32
 
 Caching helps because consecutive requests often ask for neighbouring ids.
 """
-
-T = TypeVar("T")
 
 
 class RunReader:
@@ -100,7 +98,7 @@ class RunReader:
                 return found[0][1]
         return None
 
-    async def page(
+    async def page[T](
         self,
         run: SortedRun,
         after: ScheduleMark,
@@ -138,10 +136,10 @@ class RunReader:
             if _first(index, number) > last:
                 break
             block = await self.tombstones(run, number)
-            found.update(map(ScheduleMark, block.dues_ms, block.sequences))
+            found.update(map(ScheduleMark, block.dues_ms, block.sequences, strict=False))
         return found
 
-    async def waiting(
+    async def waiting[T](
         self,
         runs: Sequence[SortedRun],
         after: ScheduleMark,

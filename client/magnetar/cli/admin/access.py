@@ -209,5 +209,5 @@ def _id_and_expiry(file: str, id: str) -> tuple[str, int]:
     try:
         expires_s = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))["exp"]
         return token_id(token), int(expires_s) * 1000
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return token_id(token), 0

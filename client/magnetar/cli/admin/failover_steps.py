@@ -113,7 +113,7 @@ class FailoverSteps:
     def _report(self) -> None:
         try:
             lines = self._describe(self._state())
-        except (KeyboardInterrupt, MagnetarError):
+        except KeyboardInterrupt, MagnetarError:
             lines = ["producers may be stopped; this site did not say", *self._remedies()]
         typer.echo("\n".join(lines), err=True)
 

@@ -17,7 +17,6 @@ from magnetar.admin.topic_values import TopicStats
 from magnetar.cli.admin.discards import Count, backlog_of, is_unreachable, stored_in
 from magnetar.cli.printing import counted
 from magnetar.cli.resources.requests import plan_document
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.topic import TopicName
 
@@ -54,7 +53,7 @@ async def at_risk_of_policies(
     """
     limit_s = _limit_s(yes)
     try:
-        async with timeout_after(limit_s):
+        async with asyncio.timeout(limit_s):
             plan = await plan_document(transport_of(admin), _document(changes, namespace, topic))
     except TimeoutError:
         return AtRisk(Count(None, problem=f"the check took more than {limit_s:.0f} s"), ())
@@ -138,6 +137,6 @@ async def _stats_of(admin: Admin, topics: Sequence[str], limit_s: float) -> dict
 
     shared = iter(topics)
     with suppress(TimeoutError):
-        async with timeout_after(limit_s):
+        async with asyncio.timeout(limit_s):
             await asyncio.gather(*(work(shared) for _ in range(COUNTS_AT_ONCE)))
     return found

@@ -33,7 +33,7 @@ def losses_of_import(
 def _losses_of_change(admin: Admin, definitions: Mapping[str, Any], namespace: str) -> list[str]:
     try:
         return losses_of_import(admin, definitions, {"/": namespace})
-    except (InvalidArgument, ResourceNotFound):
+    except InvalidArgument, ResourceNotFound:
         return []  # the change itself reports these errors
     except MagnetarError as error:
         if is_unreachable(error):

@@ -76,7 +76,8 @@ class Cluster:
         self._connection_error: KafkaError | None = None
         common: dict[str, Any] = {"log_level": 0, **settings, "bootstrap.servers": servers}
         with self._trying(f"connect to {servers}"):
-            self._admin: Any = admin.AdminClient(common | {"error_cb": self._note_error})
+            reporting: dict[str, Any] = {**common, "error_cb": self._note_error}
+            self._admin: Any = admin.AdminClient(reporting)
             self.id = self._connect()
             self._consumer: Any = Consumer({"group.id": "magnetar-from-kafka"} | common | _READING)
 
@@ -156,7 +157,7 @@ class Cluster:
             starts = offsets(specs.earliest(), IsolationLevel.READ_UNCOMMITTED)
             ends = offsets(specs.latest(), IsolationLevel.READ_UNCOMMITTED)
             stable = offsets(specs.latest(), IsolationLevel.READ_COMMITTED)
-        return dict(zip(partitions, map(Bounds, starts, stable, ends), strict=True))
+        return dict(zip(partitions, map(Bounds, starts, stable, ends, strict=False), strict=True))
 
     def read(self, partition: Partition, start: int, end: int) -> Iterator[Record]:
         """Yield the committed records between two offsets. This ends any earlier read."""

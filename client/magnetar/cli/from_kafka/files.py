@@ -41,7 +41,7 @@ def read_state(file: Path | None) -> dict[str, Compared]:
         return {}
     except OSError as error:
         raise InvalidArgument(f"cannot read {file}: {error.strerror}") from None
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         raise InvalidArgument(f"{file} is not the state of a move; name a new file") from None
 
 

@@ -34,7 +34,7 @@ def check_encoding(name: str) -> None:
     """Raise InvalidArgument unless Python knows a text encoding with this name."""
     try:
         "text".encode(name)
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise InvalidArgument(
             f"unknown encoding {name!r}; examples are utf-8, utf-16, cp1252, latin-1 and gb18030"
         ) from None

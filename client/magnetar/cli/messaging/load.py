@@ -21,7 +21,6 @@ from typing import Any
 from magnetar.cli.operating.progress import Progress
 from magnetar.cli.printing import counted, note
 from magnetar.client import Client
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.enums import InitialPosition
 from magnetar.errors import MagnetarError, OperationTimeout, ProducerQueueFull, ResourceExists
 from magnetar.message import Message
@@ -307,7 +306,7 @@ async def _end_to_end(client: Client, load: Load) -> dict[str, object]:
         try:
             published = await publishing
             if receiver.messages < publisher.sent:
-                async with timeout_after(max(load.seconds, 30)):
+                async with asyncio.timeout(max(load.seconds, 30)):
                     await receiving
         finally:
             receiving.cancel()

@@ -123,7 +123,7 @@ def _small_pipe() -> select.poll | None:
         if not stat.S_ISFIFO(os.fstat(sys.stdout.fileno()).st_mode):
             return None
         fcntl.fcntl(sys.stdout.fileno(), fcntl.F_SETPIPE_SZ, PAGE_BYTES)
-    except (ImportError, AttributeError, OSError):  # unsupported platform or stdout
+    except ImportError, AttributeError, OSError:  # unsupported platform or stdout
         return None
     pipe = select.poll()
     pipe.register(sys.stdout.fileno(), select.POLLOUT)

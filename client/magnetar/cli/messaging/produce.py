@@ -225,7 +225,7 @@ def produce(
 def _has_binary_schema(client: Client, topic: str) -> bool:
     try:
         return schema_info.is_binary(client.admin.schemas.list(topic))
-    except (ResourceNotFound, Unauthorized):
+    except ResourceNotFound, Unauthorized:
         return False
 
 

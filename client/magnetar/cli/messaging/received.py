@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from magnetar.admin.topic_values import StoredMessage
     from magnetar.message import Message
 
-Printable = TypeVar("Printable", bound="Message | StoredMessage")
 
 MESSAGES_PER_CALL = 1000
 PIPE_CHECK_MS = 500
@@ -38,7 +37,7 @@ Raw = Annotated[
     bool,
     typer.Option("--raw", help="Write only the exact bytes of each payload, without a newline."),
 ]
-Settle = Callable[[Sequence[Printable]], object]
+type Settle[Printable: Message | StoredMessage] = Callable[[Sequence[Printable]], object]
 
 
 class Printer:
@@ -70,7 +69,7 @@ class Printer:
         """Whether the reader of the pipe has exited."""
         return self._output.abandoned
 
-    def print(
+    def print[Printable: Message | StoredMessage](
         self,
         messages: Sequence[Printable],
         settle: Settle[Printable] | None = None,
@@ -89,7 +88,9 @@ class Printer:
             if give_back is not None and (unread := messages[self._output.lines - before :]):
                 give_back(unread)
 
-    def _print(self, messages: Sequence[Printable], settle: Settle[Printable] | None) -> int:
+    def _print[Printable: Message | StoredMessage](
+        self, messages: Sequence[Printable], settle: Settle[Printable] | None
+    ) -> int:
         lines = [self._line(message) for message in messages]
         read, before = 0, self._output.lines
         while read < len(messages):

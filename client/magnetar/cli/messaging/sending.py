@@ -84,7 +84,7 @@ class Sender:
             self.send([content], partition_key=key)
             self.has_failed()  # only to forget the completed sends
         else:  # faster for one message, but it returns no id
-            self.producer.send_async(content, **self._options | {"partition_key": key})
+            self.producer.send_async(content, **{**self._options, "partition_key": key})
 
     def has_failed(self) -> bool:
         """Forget the completed sends, and return whether any of them failed."""

@@ -163,7 +163,7 @@ def _time(seconds: object) -> str:
         return str(seconds)
     try:
         found = datetime.fromtimestamp(seconds, UTC)
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return str(seconds)
     return f"{found:%Y-%m-%d %H:%M:%S} UTC"
 

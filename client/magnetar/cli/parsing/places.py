@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from magnetar.cli.parsing.times import point_ms
 from magnetar.errors import InvalidArgument
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from magnetar.admin.topic_values import Where
     from magnetar.message_id import MessageId
 
-Place = TypeVar("Place")
 
 MESSAGE = "a message id (LEDGER:ENTRY:PARTITION:INDEX), or an offset (offset:40)"
 WHERE = (
@@ -42,7 +41,7 @@ def offset_or_none(text: str) -> MessageOffset | None:
     return None if offset is None else MessageOffset(offset)
 
 
-def resolved(admin: Admin, topic: str, place: Place | MessageOffset) -> Place | MessageId:
+def resolved[Place](admin: Admin, topic: str, place: Place | MessageOffset) -> Place | MessageId:
     """Replace an offset with the id of its message. Raises MessageNotFound."""
     return admin.messages.id_at(topic, place.offset) if isinstance(place, MessageOffset) else place
 

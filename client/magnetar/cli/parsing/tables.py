@@ -23,6 +23,6 @@ def parse_table(pairs: Iterable[str] | None) -> dict[str, Any]:
             table[name] = (
                 text if name.removeprefix("x-") in _TEXTS else json.loads(text, parse_constant=str)
             )
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             table[name] = text
     return table

@@ -72,5 +72,5 @@ def time_ms(text: str, meant: str = POINT) -> int:
     try:
         found = datetime.fromisoformat(re.sub(r" ?UTC$", "Z", text.strip()))
         return round(found.timestamp() * 1000)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidArgument(f"invalid value {text!r}; expected {meant}") from None

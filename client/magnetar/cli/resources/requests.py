@@ -152,7 +152,7 @@ class _Planner:
         for change in reply["changes"]:
             self._changed.add(tuple(change["path"]))
             known = {field.name: change[field.name] for field in fields(Change)}
-            self.plan.changes.append(Change(**known | {"path": tuple(change["path"])}))
+            self.plan.changes.append(Change(**{**known, "path": tuple(change["path"])}))
         self.plan.mistakes += [
             self._remark(path, text, is_mistake=True) for path, text in reply["mistakes"]
         ]

@@ -131,7 +131,7 @@ def run(seed: int, rounds: int = 200) -> Counter[str]:
         try:
             random.choice((_request, _batch))(random)
             outcomes["accepted"] += 1
-        except (InvalidFrame, Refusal):
+        except InvalidFrame, Refusal:
             outcomes["refused"] += 1
     return outcomes
 

@@ -77,7 +77,7 @@ def random_frame(random: Random) -> bytes:
 def pass_on(sent: memoryview, random: Random) -> str:
     try:
         stored = check_batch(sent, lambda: 1).encode("p", None)[0]
-    except (InvalidArgument, NotSupported):
+    except InvalidArgument, NotSupported:
         return "refused"
     count = check(stored).count
     view, chunk = EntryView(stored), chunk_of(stored)

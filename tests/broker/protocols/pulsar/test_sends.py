@@ -70,7 +70,7 @@ def outcome(checked: inbound.Inbound | None) -> dict[str, object] | None:
 def alone(batch: memoryview) -> inbound.Inbound | None:
     try:
         return check_batch(batch, lambda: 1)
-    except (InvalidArgument, NotSupported):
+    except InvalidArgument, NotSupported:
         return None
 
 

@@ -87,7 +87,7 @@ def test_golden_blocks_are_read_as_ever() -> None:
     assert block.view is not None and block.view.payloads() == [b"bc", b"a"]
     assert ([*block.dues_ms], [*block.sequences]) == ([8, 9], [6, 5])
     assert block.view.origin(0).scheduled == SchedulePlace(3, 4, 1)
-    assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences)] == MARKS
+    assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences, strict=False)] == MARKS
     assert decode_names(stored("run_names")) == NAMES
     assert decode_footer(stored("run_foot")) == build()[1]
 

@@ -11,7 +11,7 @@ import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterator
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from hypothesis import settings
@@ -44,7 +44,6 @@ FIRST_LEDGER = 7
 RECORDS_A_LEDGER = 5
 SMALL = BlockLimits(message_bytes=1 << 20, messages=3, tombstones=2, names=2)
 LOOP = asyncio.new_event_loop()
-Result = TypeVar("Result")
 
 
 @pytest.fixture(autouse=True, scope="module")
@@ -107,7 +106,7 @@ class Model:
     async def never(self) -> Covered:
         raise AssertionError("the model freezes by itself")
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         return LOOP.run_until_complete(work)
 
     @property

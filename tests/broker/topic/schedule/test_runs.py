@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -37,7 +37,6 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.extended
 
 BOOKIES = ("k1", "k2", "k3")
-Result = TypeVar("Result")
 SMALL = BrokerLimits(schedule_memory_bytes=30_000)
 
 
@@ -69,7 +68,7 @@ async def flushed(topic: Topic) -> None:
     await eventually(lambda: not topic.schedule.is_reducing)
 
 
-async def overtaken_by_a_flush(
+async def overtaken_by_a_flush[Result](
     made: World, topic: Topic, asked: Coroutine[Any, Any, Result]
 ) -> Result:
     """The answer to what is asked while memory goes to a run: it reads runs before that, and

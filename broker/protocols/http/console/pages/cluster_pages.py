@@ -19,7 +19,6 @@ from broker.service.doctor.findings import counted
 from broker.service.doctor.server_rules import Servers
 from broker.service.monitoring.history import BrokerSample
 from magnetar.admin.topic_values import ReplicationStats
-from magnetar.concurrency.timeouts import timeout_after
 from magnetar.errors import MetadataError
 from metadata.bookies import BookieRegistration
 from metadata.brokers import leader_of
@@ -90,7 +89,7 @@ async def _readable_servers(call: Call) -> Servers | None:
     """Return None while the metadata store does not respond."""
     if call.administration.cluster.is_metadata_connected:
         with suppress(MetadataError, TimeoutError):
-            async with timeout_after(BRIEF_TIMEOUT_S):
+            async with asyncio.timeout(BRIEF_TIMEOUT_S):
                 return await call.administration.cluster.servers(CENSUS_WAIT_S)
     return None
 

@@ -93,7 +93,9 @@ def _routes(
             def relevance(one: Binding) -> int:
                 if reached:
                     return one.to_exchange or one.destination in names
-                return sum(takewhile(bool, map(eq, folded, one.routing_key.casefold())))
+                return sum(
+                    takewhile(bool, map(eq, folded, one.routing_key.casefold(), strict=False))
+                )
 
             bindings = chain.from_iterable(map(topology.bindings_from, tried))
             return values | binding_values(call, topology, bindings, tried, relevance)

@@ -151,7 +151,7 @@ def _change(fields: object) -> OffsetChange:
 async def _reset(call: Call) -> Done:
     try:
         changes = tuple(map(_change, json.loads(call.text("changes"))))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         raise InvalidArgument("the form has no valid preview; preview the reset again") from None
     preview = OffsetReset(call.namespace, _name(call), changes)
     await call.administration.groups.reset(preview)

@@ -43,7 +43,7 @@ class Api:
     def __init__(self, port: int, host: str, login: tuple[str, str] = ROOT) -> None:
         self.port, self.host, self.login = port, host, login
 
-    def as_user(self, login: tuple[str, str]) -> "Api":
+    def as_user(self, login: tuple[str, str]) -> Api:
         return Api(self.port, self.host, login)
 
     def __call__(self, method: str, path: str, body: object = None, **headers: str) -> Response:
