@@ -45,7 +45,11 @@ class DeadLetterTargets:
 
     def loaded(self) -> None:
         """Complete the list, which an owner of an earlier release has not written."""
-        if self._named() != self._log.managed.record.dead_letter_topics:
+        stored = self._log.managed.record.dead_letter_topics
+        if unexplained := set(stored).difference(self._named()):  # only the list records rejections
+            for subscription in self._subscriptions.values():
+                subscription.has_rejected |= subscription.dead_letter_target in unexplained
+        if self._named() != stored:
             self.store_soon()
 
     def store_soon(self) -> None:
@@ -82,6 +86,7 @@ class DeadLetterTargets:
             and (
                 subscription.options.dead_letter_topic
                 or subscription.max_deliveries
+                or subscription.has_rejected
                 or sends_expired
             )
         }

@@ -79,6 +79,7 @@ if TYPE_CHECKING:
         TransactionNotFound,
     )
     from magnetar.handlers.requests import Reply
+    from magnetar.handlers.verdicts import Reject, Retry
     from magnetar.interceptors import ConsumerInterceptor, ProducerInterceptor
     from magnetar.many_topics.table_view import TableView
     from magnetar.message import Message
@@ -133,7 +134,9 @@ __all__ = [
     "Reader",
     "RedeliveryBackoff",
     "RedriveReport",
+    "Reject",
     "Reply",
+    "Retry",
     "ScheduleOutcome",
     "ScheduledId",
     "TableView",
@@ -179,7 +182,9 @@ _MODULES = {
     "Reader": "receiving.reader",
     "RedeliveryBackoff": "redelivery_backoff",
     "RedriveReport": "redrive",
+    "Reject": "handlers.verdicts",
     "Reply": "handlers.requests",
+    "Retry": "handlers.verdicts",
     "ScheduleOutcome": "admin.schedule_values",
     "ScheduledId": "scheduled_id",
     "TableView": "many_topics.table_view",

@@ -94,7 +94,7 @@ class ConsumerInterceptor:
     def on_negative_acknowledge(
         self, consumer: Consumer, message: Message | MessageId, reason: str
     ) -> None:
-        """Observe a negative acknowledgement or an acknowledgement timeout.
+        """Observe a negative acknowledgement, a rejection or an acknowledgement timeout.
 
         Args:
             consumer: The consumer of the message's topic or partition.

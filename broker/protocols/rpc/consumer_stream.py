@@ -124,6 +124,7 @@ class ConsumerStream:
                 negative.delay_ms,
                 negative.reason,
                 counted=not negative.uncounted,
+                is_rejected=negative.is_rejected,
             )
             if negative.request_id:
                 self._writer.put(done_frame(negative.request_id, None))

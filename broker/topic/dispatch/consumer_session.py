@@ -104,6 +104,7 @@ class ConsumerHost(Protocol):
         reason: str = "",
         counted: bool = True,
         is_final: bool = False,
+        is_rejected: bool = False,
     ) -> None: ...
 
     async def seek(
@@ -270,11 +271,13 @@ class ConsumerSession(Consumer):
         *,
         counted: bool = True,
         is_final: bool = False,
+        is_rejected: bool = False,
     ) -> None:
         """Negatively acknowledge messages, so that they are redelivered after `delay_ms`.
 
         If `counted` is true, their redelivery count is incremented. Pass false for messages that
         the application never processed. If `is_final` is true, they have no deliveries left.
+        If `is_rejected` is true, they are dead-lettered even if deliveries are unlimited.
         """
         if positions and not self.closed:
             self._subscription.negative(
@@ -284,6 +287,7 @@ class ConsumerSession(Consumer):
                 reason=reason,
                 counted=counted,
                 is_final=is_final,
+                is_rejected=is_rejected,
             )
 
     def begin(self, positions: Sequence[MessagePosition]) -> None:

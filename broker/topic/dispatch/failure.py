@@ -15,6 +15,8 @@ class Failure:
     the option `hold_failed_keys` is on, each message blocks later messages with the same key. If
     `suspect` is true, one of the messages may have crashed its consumer (see
     `broker.topic.state.suspects`). If `is_final` is true, the count is raised to `max_deliveries`.
+    If `is_rejected` is true, the messages are dead-lettered whatever their count. That is not
+    stored, so the topic's next owner redelivers those whose copy was not made.
     """
 
     counted: bool = True
@@ -23,6 +25,7 @@ class Failure:
     blocks_key: bool = True
     suspect: bool = False
     is_final: bool = False
+    is_rejected: bool = False
 
 
 LEFT = Failure(blocks_key=False)

@@ -176,21 +176,29 @@ class OutcomeHandler:
         )
         if failure.counted or failure.delay_s > 0:
             self._progress.fail(returned.first_ordinal, mask, history)
-        self._wait(returned, mask, history, failure.delay_s)
+        self._wait(returned, mask, history, failure.delay_s, is_rejected=failure.is_rejected)
 
-    def _wait(self, returned: Returned, mask: int, history: FailureHistory, delay_s: float) -> None:
+    def _wait(
+        self,
+        returned: Returned,
+        mask: int,
+        history: FailureHistory,
+        delay_s: float,
+        *,
+        is_rejected: bool = False,
+    ) -> None:
         """Let messages wait for a transaction, dead-lettering, a delay or a consumer."""
         pending = mask & self._progress.counts.pending_in(returned.first_ordinal)
         if pending and pending != mask:
             for part in sorted((pending, mask ^ pending), key=lambda bits: bits & -bits):
-                self._wait(returned, part, history, delay_s)
+                self._wait(returned, part, history, delay_s, is_rejected=is_rejected)
             return
         due_s = 0.0
         if pending:
             wait = Wait.TIME
             due_s = self._clock.monotonic_s() + PENDING_S
             history = replace(history, blocks_key=True)
-        elif 0 < self._host.max_deliveries <= history.count:
+        elif is_rejected or 0 < self._host.max_deliveries <= history.count:
             wait = Wait.DEAD_LETTER
         elif delay_s > 0:
             wait = Wait.TIME
@@ -265,7 +273,7 @@ class OutcomeHandler:
                 self._wait(returned, mask, history, 0.0)
 
     def forward_exhausted(self) -> None:
-        """Dead-letter the waiting messages that reached `max_deliveries`."""
+        """Dead-letter the waiting messages that were rejected or reached `max_deliveries`."""
         while not self._closed and (entry := self._outstanding.first_exhausted()) is not None:
             if (body := self._cache.get(entry.key)) is None:
                 return  # called again when the entry has been read

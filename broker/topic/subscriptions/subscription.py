@@ -226,6 +226,8 @@ class Subscription:
         """Whether its deletion was appended to the state ledger, so that snapshots must omit it."""
         self._closed = False
         self._recalled = False
+        self.has_rejected = False
+        """Whether a consumer has rejected a message, so that its dead-letter topic is in use."""
         self.dead_lettered_messages = 0
         self.exhausted_messages = 0
         """The messages that a share group has dropped at its limit of deliveries."""
@@ -908,6 +910,7 @@ class Subscription:
         reason: str = "",
         counted: bool = True,
         is_final: bool = False,
+        is_rejected: bool = False,
     ) -> None:
         """Negatively acknowledge a consumer's messages, to redeliver them after `delay_ms`.
 
@@ -917,7 +920,14 @@ class Subscription:
             return
         self.apply_collected()
         session.end_notified = False  # announce the end again after these redeliveries
-        failure = Failure(counted, delay_ms / 1000, reason, is_final=is_final)
+        # A queue would discard the message, and a compacted read has no dead letters.
+        is_rejected = is_rejected and not (self.is_queue or self.reads_compacted)
+        if is_rejected and not self.has_rejected:
+            self.has_rejected = True
+            self._host.dead_letter_topic_changed()
+        failure = Failure(
+            counted, delay_ms / 1000, reason, is_final=is_final, is_rejected=is_rejected
+        )
         self._redelivering.take_back(session, positions, failure)
 
     def raise_count(self, first: int, mask: int, count: int) -> None:

@@ -288,6 +288,11 @@ class MultiTopicConsumer(Consumer):
         if owner is not None:  # otherwise closing its link already gave it back
             owner.negative_acknowledge(message, delay, reason)
 
+    def reject(self, message: Message | MessageId, reason: str = "") -> None:
+        owner = self._members.links.get(self._topic_of(message))
+        if owner is not None:
+            owner.reject(message, reason)
+
     def give_back(self, messages: Iterable[Message]) -> None:
         for message in messages:
             owner = self._members.links.get(self._topic_of(message))

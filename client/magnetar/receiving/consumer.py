@@ -329,6 +329,19 @@ class TopicConsumer(ConsumerLink, Consumer):
     def negative_acknowledge(
         self, message: Message | MessageId, delay: Delay | None = None, reason: str = ""
     ) -> None:
+        self._fail(message, delay, reason)
+
+    def reject(self, message: Message | MessageId, reason: str = "") -> None:
+        self._fail(message, None, reason or "rejected by its consumer", is_rejected=True)
+
+    def _fail(
+        self,
+        message: Message | MessageId,
+        delay: Delay | None,
+        reason: str,
+        *,
+        is_rejected: bool = False,
+    ) -> None:
         if self._end is not None:
             raise self._end
         check_topic(message, self.topic)
@@ -336,15 +349,23 @@ class TopicConsumer(ConsumerLink, Consumer):
             return
         count = message.redelivery_count if isinstance(message, Message) else 0
         delay_ms = self._backoff.delay_ms(count) if delay is None else delay_ms_of(delay)
-        if isinstance(self._queue, OrderedQueue) and isinstance(message, Message):
+        if (
+            isinstance(self._queue, OrderedQueue)
+            and isinstance(message, Message)
+            and not is_rejected
+        ):
             self._returns.add(*_place(message), Terms(0, short_reason(reason)))
             self._returns.hold_all_after(place := _first_place(message))
             loop = asyncio.get_running_loop()
             timer = loop.call_later(delay_ms / 1000, self._end_delay, self._queue, place)
             self._queue.begin_delay(place, timer)
             return
-        self._returns.add(*_place(message), Terms(delay_ms, short_reason(reason)))
-        if isinstance(message, Message):
+        self._returns.add(
+            *_place(message), Terms(delay_ms, short_reason(reason), is_rejected=is_rejected)
+        )
+        if is_rejected and isinstance(self._queue, OrderedQueue):  # an older broker redelivers it
+            self._returns.hold_all_after(_first_place(message))
+        elif isinstance(message, Message):
             self._returns.hold_key_of(message)
         elif self._options.holds_keys:  # an id does not tell the key
             self._returns.hold_all_after(_first_place(message))

@@ -280,6 +280,23 @@ class Consumer[Value = Any](Closable):
         """
 
     @abstractmethod
+    def reject(self, message: Message | MessageId, reason: str = "") -> None:
+        """Make a message a dead letter without another attempt, in place of acknowledging it.
+
+        Without a dead-letter policy, it goes to the topic `TOPIC-SUBSCRIPTION-dead`. The broker
+        acknowledges the message once the copy is durable, and may deliver it again if the topic
+        moves before that. With `read_compacted`, on a queue, or with a broker before 0.7, this is
+        the same as `negative_acknowledge`.
+
+        Args:
+            message: The message or its id.
+            reason: A text that is stored with the dead letter. It is truncated to 1 KiB.
+
+        Raises:
+            InvalidArgument: The id is invalid, or the message is from another topic.
+        """
+
+    @abstractmethod
     def give_back(self, messages: Iterable[Message]) -> None:
         """Return unprocessed messages to the broker for redelivery, in their original order.
 

@@ -84,6 +84,10 @@ class InterceptedConsumer(TopicConsumer):
         super().negative_acknowledge(message, delay, reason)
         self._interceptors.on_negative_acknowledge(self, message, reason)
 
+    def reject(self, message: Message | MessageId, reason: str = "") -> None:
+        super().reject(message, reason)
+        self._interceptors.on_negative_acknowledge(self, message, reason)
+
     def _start_handling(self, message: Message) -> Message:
         return self._interceptors.before_receive(self, super()._start_handling(message))
 

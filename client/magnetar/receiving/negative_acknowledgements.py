@@ -29,6 +29,8 @@ class Terms(NamedTuple):
     delay_ms: int = 0
     reason: str = ""
     uncounted: bool = False
+    is_rejected: bool = False
+    """Whether to dead-letter the message. The delay then applies only if the broker cannot."""
 
 
 UNPROCESSED = Terms(uncounted=True)
@@ -66,7 +68,10 @@ class NegativeAcknowledger:
         for terms in list(islice(self._groups, MAX_REASONS_PER_REQUEST)):
             group = self._groups[terms]
             negative = request.negative.add(
-                delay_ms=terms.delay_ms, reason=terms.reason, uncounted=terms.uncounted
+                delay_ms=terms.delay_ms,
+                reason=terms.reason,
+                uncounted=terms.uncounted,
+                is_rejected=terms.is_rejected,
             )
             for position in list(islice(group, capacity)):
                 negative.positions.append(position_of(position, group.pop(position)))

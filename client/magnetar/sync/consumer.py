@@ -217,6 +217,13 @@ class Consumer[Value = Any](Closable):
         """
         self._call(lambda: self._consumer.negative_acknowledge(message, delay, reason))
 
+    def reject(self, message: Message | MessageId, reason: str = "") -> None:
+        """Make a message a dead letter without another attempt, in place of acknowledging it.
+
+        See `magnetar.Consumer.reject` for the arguments and exceptions.
+        """
+        self._call(lambda: self._consumer.reject(message, reason))
+
     def reconsume_later(self, message: Message | MessageId, delay: Delay) -> None:
         """Redeliver a message after `delay` seconds. This is the same as `negative_acknowledge`."""
         self.negative_acknowledge(message, delay)

@@ -1683,6 +1683,7 @@ class NegativeAcknowledge(_message.Message):
     UNCOUNTED_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     IS_FINAL_FIELD_NUMBER: _builtins.int
+    IS_REJECTED_FIELD_NUMBER: _builtins.int
     delay_ms: _builtins.int
     """The delay before redelivery."""
     reason: _builtins.str
@@ -1695,6 +1696,10 @@ class NegativeAcknowledge(_message.Message):
     """If not 0, a RequestDone confirms this and everything sent before it."""
     is_final: _builtins.bool
     """Only in Settle. The messages are dead-lettered now, if the subscription limits deliveries."""
+    is_rejected: _builtins.bool
+    """Only in Consume. The messages are dead-lettered now, with or without a limit of deliveries. A
+    broker before 0.7 redelivers them after `delay_ms`.
+    """
     @_builtins.property
     def positions(self) -> _containers.RepeatedCompositeFieldContainer[Global___Position]: ...
     def __init__(
@@ -1706,10 +1711,11 @@ class NegativeAcknowledge(_message.Message):
         uncounted: _builtins.bool = ...,
         request_id: _builtins.int = ...,
         is_final: _builtins.bool = ...,
+        is_rejected: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "is_final", b"is_final", "positions", b"positions", "reason", b"reason", "request_id", b"request_id", "uncounted", b"uncounted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["delay_ms", b"delay_ms", "is_final", b"is_final", "is_rejected", b"is_rejected", "positions", b"positions", "reason", b"reason", "request_id", b"request_id", "uncounted", b"uncounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
