@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import hmac
 from contextlib import suppress
+from dataclasses import fields
 from typing import Any, Final
 
 import jwt
@@ -29,7 +30,7 @@ It is also the largest tolerated clock skew between brokers.
 
 _ALGORITHM: Final = "HS256"
 _BROKERS: Final = "magnetar-brokers"
-_CLIENT_FIELDS: Final = ("user", "address", "protocol", "library", "client_id", "connection_id")
+_CLIENT_FIELDS: Final = tuple(one.name for one in fields(ClientInfo))
 
 
 class BrokerTokens:
@@ -94,7 +95,7 @@ class BrokerTokens:
 
 
 def _client(given: dict[str, str] | None) -> ClientInfo | None:
-    return None if given is None else ClientInfo(*(given[name] for name in _CLIENT_FIELDS))
+    return None if given is None else ClientInfo(*(given.get(name, "") for name in _CLIENT_FIELDS))
 
 
 def _derived(cluster_key: bytes) -> bytes:

@@ -102,6 +102,7 @@ class Connection:
         "_prune_at",
         "account",
         "address",
+        "app_version",
         "client_id",
         "client_key",
         "client_name",
@@ -133,7 +134,7 @@ class Connection:
         self.socket = socket
         self.since_ms = since_ms
         self.is_encrypted = is_encrypted
-        self.client_name = self.client_version = self.client_id = ""
+        self.client_name = self.client_version = self.client_id = self.app_version = ""
         self.client_key: tuple[str, ...] = ()
         """Equal for the connections of one client, if its protocol allows it only one."""
         self.id = ""
@@ -153,17 +154,30 @@ class Connection:
         """Why the connection has left the register, or None while it is open."""
 
     def describe_client(
-        self, name: object = "", version: object = "", client_id: object = ""
+        self,
+        name: object = "",
+        version: object = "",
+        client_id: object = "",
+        app_version: object = "",
     ) -> None:
         """Keep what the client says about itself. An empty value, or one of no text, is ignored."""
         self.client_name = _text(name) or self.client_name
         self.client_version = _text(version) or self.client_version
         self.client_id = _text(client_id) or self.client_id
+        self.app_version = _text(app_version) or self.app_version
 
     def client_of(self, role: str) -> ClientInfo:
         """Return what the statistics of a topic show of this connection."""
         library = f"{self.client_name} {self.client_version}".strip()
-        return ClientInfo(role, str(self.address), self.protocol, library, self.client_id, self.id)
+        return ClientInfo(
+            role,
+            str(self.address),
+            self.protocol,
+            library,
+            self.client_id,
+            self.id,
+            self.app_version,
+        )
 
     def add_session(self, tenant: str, session: RevocableSession) -> None:
         """End the session when the connection, or its use of the tenant, is closed."""

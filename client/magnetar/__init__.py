@@ -30,6 +30,7 @@ The SDK, in reading order:
 - `interceptors`, `tracing`: hooks for each message, and OpenTelemetry spans.
 - `dead_letter`: the message properties that record why a message was dead-lettered.
 - `redrive`: moves dead letters back to their original topics.
+- `default_namespace`: gives short topic names another namespace.
 - `authentication`: client credentials.
 - `admin`: the administration client.
 - `sync`: the blocking SDK.

@@ -9,6 +9,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from random import Random
@@ -437,7 +438,7 @@ class Client(Handling, Closable):
         for_handler = NEXT_IS_FOR_HANDLER.get()
         NEXT_IS_FOR_HANDLER.set(False)  # the consumer's tasks inherit the context
         return await self._subscribe(
-            chosen_topics(topic, pattern),
+            self._connections.default_namespace.choice(chosen_topics(topic, pattern)),
             ConsumerOptions(
                 subscription_name=subscription_name,
                 consumer_type=consumer_type,
@@ -448,7 +449,7 @@ class Client(Handling, Closable):
                 redelivery_backoff=redelivery_backoff,
                 unacked_messages_timeout_ms=unacked_messages_timeout_ms,
                 hold_failed_keys=hold_failed_keys,
-                dead_letter_policy=dead_letter_policy,
+                dead_letter_policy=self._own_policy(dead_letter_policy),
                 batch_receive_policy=batch_receive_policy,
                 filter=filter,
                 tags=tags,
@@ -642,7 +643,7 @@ class Client(Handling, Closable):
             negative_ack_redelivery_delay_ms=negative_ack_redelivery_delay_ms,
             redelivery_backoff=redelivery_backoff,
             hold_failed_keys=hold_failed_keys,
-            dead_letter_policy=dead_letter_policy,
+            dead_letter_policy=self._own_policy(dead_letter_policy),
             filter=filter,
             tags=tags,
             replace_filter=replace_filter,
@@ -768,7 +769,12 @@ class Client(Handling, Closable):
         """
         name = self._topic(dead_letter_topic)
         options = RedriveOptions(
-            subscription, to or "", max_messages or 0, filter, tags, patience_millis
+            subscription,
+            self._connections.default_namespace.text(to or ""),
+            max_messages or 0,
+            filter,
+            tags,
+            patience_millis,
         )
         return await redrive(self._connections, name, options, on_progress)
 
@@ -851,7 +857,13 @@ class Client(Handling, Closable):
 
     def _topic(self, topic: str) -> TopicName:
         self._refuse_if_closed()
-        return TopicName.parse(topic)
+        return self._connections.default_namespace.topic(TopicName.parse(topic))
+
+    def _own_policy(self, policy: DeadLetterPolicy | None) -> DeadLetterPolicy | None:
+        if not isinstance(policy, DeadLetterPolicy) or not policy.dead_letter_topic:
+            return policy
+        topic = self._connections.default_namespace.text(policy.dead_letter_topic)
+        return replace(policy, dead_letter_topic=topic)
 
     def _refuse_if_closed(self) -> None:
         if self._closed:

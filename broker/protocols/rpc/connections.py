@@ -17,7 +17,7 @@ from broker.protocols.grpc_tls import is_encrypted
 from broker.protocols.rpc.stream_writer import Context
 from broker.service.broker import Broker
 from magnetar.errors import MagnetarError
-from magnetar.wire.user_agent import process_of
+from magnetar.wire.user_agent import app_version_of, process_of
 from metadata.brokers import GRPC
 
 PULL_IDLE_S: Final = 10.0
@@ -108,7 +108,9 @@ class StreamConnections:
         connection = register.add(GRPC, principal.address, None, is_encrypted=is_encrypted(context))
         agent = dict(context.invocation_metadata() or ()).get("user-agent", "")
         name, _, version = str(agent).partition(" ")[0].partition("/")
-        connection.describe_client(name, version, process_of(str(agent)))
+        connection.describe_client(
+            name, version, process_of(str(agent)), app_version_of(str(agent))
+        )
         register.admit(connection, principal)
         return connection
 

@@ -43,6 +43,7 @@ class AnyBroker:
 
     async def call(self, method: str, request: Message) -> bytes:
         """Send the request and return the reply, retrying until the operation timeout."""
+        self._connections.default_namespace.change(request)
         attempts = self._connections.attempts_for()
         while True:
             response = await self._try_each_broker(method, request.SerializeToString(), attempts)

@@ -20,6 +20,7 @@ class ClientInfo:
         client_id: The client id of Kafka, MQTT or RocketMQ, AMQP's `connection_name`, or the SDK's
             process and host, as in `4711@web-1`.
         connection_id: The id for `Connections.close`. Empty for HTTP, which has no connection.
+        app_version: The `version` of the worker's `App`, if it has one.
     """
 
     user: str
@@ -28,6 +29,7 @@ class ClientInfo:
     library: str = ""
     client_id: str = ""
     connection_id: str = ""
+    app_version: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +63,7 @@ class ConnectionInfo:
         bytes_in_per_second: The same for `bytes_in`.
         messages_out_per_second: The same for `messages_out`.
         bytes_out_per_second: The same for `bytes_out`.
+        app_version: The `version` of the worker's `App`, if it has one.
     """
 
     id: str
@@ -85,12 +88,21 @@ class ConnectionInfo:
     bytes_in_per_second: float = 0.0
     messages_out_per_second: float = 0.0
     bytes_out_per_second: float = 0.0
+    app_version: str = ""
 
     @property
     def client(self) -> ClientInfo:
         """The client, as the statistics of a topic show it."""
         library = f"{self.client_name} {self.client_version}".strip()
-        return ClientInfo(self.user, self.address, self.protocol, library, self.client_id, self.id)
+        return ClientInfo(
+            self.user,
+            self.address,
+            self.protocol,
+            library,
+            self.client_id,
+            self.id,
+            self.app_version,
+        )
 
 
 @dataclass(frozen=True, slots=True)

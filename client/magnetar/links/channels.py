@@ -39,6 +39,7 @@ class Channels:
     """The pool of gRPC channels of one client."""
 
     def __init__(self, url: ServiceUrl, tls: ClientTls) -> None:
+        self.app_version = ""
         self._tls = tls
         self._url = url
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -108,7 +109,7 @@ class Channels:
         logging.getLogger("asyncio").addFilter(_is_no_spurious_wakeup)
         proxy = os.environ.get(PROXY_VARIABLE)
         options = through_proxy(proxy) if proxy else CLIENT_OPTIONS
-        options = (*options, ("grpc.primary_user_agent", user_agent()))
+        options = (*options, ("grpc.primary_user_agent", user_agent(self.app_version)))
         with for_grpc(grpc):
             if not self._url.tls:
                 return grpc.aio.insecure_channel(address, options=options)

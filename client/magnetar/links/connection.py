@@ -28,6 +28,7 @@ from magnetar.concurrency.after_fork import grpc
 from magnetar.concurrency.cancellations import cancellations
 from magnetar.concurrency.shared_calls import SharedCalls
 from magnetar.concurrency.soft_limit import SoftLimit
+from magnetar.default_namespace import DefaultNamespace
 from magnetar.errors import (
     AlreadyClosed,
     ConnectionFailed,
@@ -231,6 +232,7 @@ class Connections:
         self.settings = settings
         self.clock = clock
         self.random = random
+        self.default_namespace = DefaultNamespace()
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
         self.brokers = KnownBrokers(
@@ -266,6 +268,10 @@ class Connections:
         self._closed = False
         self._loop: asyncio.AbstractEventLoop | None = None
         self._process = os.getpid()
+
+    def announce_app(self, version: str) -> None:
+        """Tell brokers the version of the app on all connections that are opened from now on."""
+        self._channels.app_version = version
 
     @property
     def used(self) -> bool:

@@ -3017,6 +3017,7 @@ class ConnectionInfo(_message.Message):
     BYTES_IN_PER_SECOND_FIELD_NUMBER: _builtins.int
     MESSAGES_OUT_PER_SECOND_FIELD_NUMBER: _builtins.int
     BYTES_OUT_PER_SECOND_FIELD_NUMBER: _builtins.int
+    APP_VERSION_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     broker_id: _builtins.str
     protocol: _builtins.str
@@ -3036,6 +3037,7 @@ class ConnectionInfo(_message.Message):
     bytes_in_per_second: _builtins.float
     messages_out_per_second: _builtins.float
     bytes_out_per_second: _builtins.float
+    app_version: _builtins.str
     @_builtins.property
     def tenants(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -3067,10 +3069,11 @@ class ConnectionInfo(_message.Message):
         bytes_in_per_second: _builtins.float = ...,
         messages_out_per_second: _builtins.float = ...,
         bytes_out_per_second: _builtins.float = ...,
+        app_version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_in_per_second", b"bytes_in_per_second", "bytes_out", b"bytes_out", "bytes_out_per_second", b"bytes_out_per_second", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_in_per_second", b"messages_in_per_second", "messages_out", b"messages_out", "messages_out_per_second", b"messages_out_per_second", "namespace", b"namespace", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "app_version", b"app_version", "broker_id", b"broker_id", "bytes_in", b"bytes_in", "bytes_in_per_second", b"bytes_in_per_second", "bytes_out", b"bytes_out", "bytes_out_per_second", b"bytes_out_per_second", "client_id", b"client_id", "client_name", b"client_name", "client_version", b"client_version", "connected_since_ms", b"connected_since_ms", "consumes_from", b"consumes_from", "id", b"id", "messages_in", b"messages_in", "messages_in_per_second", b"messages_in_per_second", "messages_out", b"messages_out", "messages_out_per_second", b"messages_out_per_second", "namespace", b"namespace", "protocol", b"protocol", "publishes_to", b"publishes_to", "tenants", b"tenants", "tls", b"tls", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4628,12 +4631,14 @@ class ClientInfo(_message.Message):
     LIBRARY_FIELD_NUMBER: _builtins.int
     CLIENT_ID_FIELD_NUMBER: _builtins.int
     CONNECTION_ID_FIELD_NUMBER: _builtins.int
+    APP_VERSION_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     address: _builtins.str
     protocol: _builtins.str
     library: _builtins.str
     client_id: _builtins.str
     connection_id: _builtins.str
+    app_version: _builtins.str
     def __init__(
         self,
         *,
@@ -4643,10 +4648,11 @@ class ClientInfo(_message.Message):
         library: _builtins.str = ...,
         client_id: _builtins.str = ...,
         connection_id: _builtins.str = ...,
+        app_version: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "client_id", b"client_id", "connection_id", b"connection_id", "library", b"library", "protocol", b"protocol", "user", b"user"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "app_version", b"app_version", "client_id", b"client_id", "connection_id", b"connection_id", "library", b"library", "protocol", b"protocol", "user", b"user"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,6 +6,7 @@
 - `signatures`: derives a handler's schema and arguments from its annotations.
 - `outputs`: publishes the results of a function.
 - `exactly_once`: commits results together with the acknowledgements of their inputs.
+- `selection`: chooses the handlers of one run, and their consumers' names.
 - `monitoring`: the health and metrics pages of a worker.
 - `processes`: runs several worker processes.
 """

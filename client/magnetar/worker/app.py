@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import AsyncIterator, Callable
+import re
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from typing import Unpack
 
 from magnetar.argument_range import check_range
 from magnetar.client import Client
+from magnetar.default_namespace import DefaultNamespace
 from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Listener
@@ -29,6 +31,7 @@ from magnetar.worker.options import (
     overlap,
 )
 from magnetar.worker.outputs import Outputs, Publisher, check_persistent
+from magnetar.worker.selection import chosen_bindings, in_process
 from magnetar.worker.signatures import name_of, result_schema_of, signature_of
 
 
@@ -48,9 +51,23 @@ class App:
     Args:
         client_factory: Creates the client for each run. It receives the service URL, or None for
             the default. Use it for options of `Client` that have no environment variable.
+        version: The app's release or revision, which the statistics of its consumers and the
+            worker's metrics show. Use up to 64 ASCII characters without spaces.
+
+    Raises:
+        InvalidArgument: The version is invalid.
     """
 
-    def __init__(self, *, client_factory: Callable[[str | None], Client] = Client) -> None:
+    def __init__(
+        self, *, client_factory: Callable[[str | None], Client] = Client, version: str = ""
+    ) -> None:
+        if not isinstance(version, str) or not re.fullmatch(r"[!-~]{0,64}", version):
+            raise InvalidArgument(
+                f"invalid version {version!r}; use up to 64 ASCII characters without spaces"
+            )
+        self._version = version
+        self._process_index = 0
+        """The number of this process among those of `magnetar worker --processes`."""
         self._client_factory = client_factory
         self._bindings: list[Binding] = []
         self._start_hooks: list[Callable[[], object]] = []
@@ -197,7 +214,12 @@ class App:
 
     @asynccontextmanager
     async def running(
-        self, service_url: str | None = None, *, concurrency: int = 1
+        self,
+        service_url: str | None = None,
+        *,
+        concurrency: int = 1,
+        namespace: str | None = None,
+        only: Iterable[str] | None = None,
     ) -> AsyncIterator[Client]:
         """Run the handlers in the background during an `async with` block.
 
@@ -207,16 +229,22 @@ class App:
         Args:
             service_url: The cluster, with the same default as for `Client`.
             concurrency: The concurrency of handlers that have none of their own.
+            namespace: An existing `tenant/namespace` that takes the place of `public/default`, and
+                so holds all topics with short names. This applies to inputs, outputs, dead
+                letters, and everything that is done through the app's client.
+            only: The handlers to run, by the names of their functions or of their subscriptions.
+                The default is all. The hooks always run.
 
         Yields:
             The app's client, once all handlers have subscribed.
 
         Raises:
-            InvalidArgument: The app has no handler, or is already running.
+            InvalidArgument: The app has no handler, is already running, or has no handler with a
+                name in `only`.
             IncompatibleSchema: An output topic refuses the schema of a function's results.
             MagnetarError: A handler could not subscribe, or its consumer ended with this error.
         """
-        async with self._prepared(service_url, concurrency) as client:
+        async with self._prepared(service_url, concurrency, namespace, only) as client:
             await client.start_listeners()
             yield client
             for _, listener in self._listeners:
@@ -254,27 +282,39 @@ class App:
         return bind
 
     @asynccontextmanager
-    async def _prepared(self, service_url: str | None, concurrency: int) -> AsyncIterator[Client]:
+    async def _prepared(
+        self,
+        service_url: str | None,
+        concurrency: int,
+        namespace: str | None = None,
+        only: Iterable[str] | None = None,
+    ) -> AsyncIterator[Client]:
         """Yield a client that has the handlers, between the start hooks and the stop hooks."""
         if not self._bindings:
             raise InvalidArgument("the app has no handler; add one with `@app.on(...)`")
         if self._client is not None:
             raise InvalidArgument("the app is already running; stop it before running it again")
         check_range("concurrency", concurrency, 1, MAX_CONCURRENCY)
+        bindings = [
+            in_process(one, self._process_index) for one in chosen_bindings(self._bindings, only)
+        ]
+        home = DefaultNamespace() if namespace is None else DefaultNamespace.parse(namespace)
         async with AsyncExitStack() as stack:
             stack.callback(setattr, self, "_client", None)
             client = self._client = self._client_factory(service_url)
+            client._connections.default_namespace = home
+            client._connections.announce_app(self._version)
             await stack.enter_async_context(client)
             publisher = Publisher(client)
             stack.push_async_callback(publisher.close)
             self._listeners = [
-                (one, listen(one, client, publisher, concurrency, stack)) for one in self._bindings
+                (one, listen(one, client, publisher, concurrency, stack)) for one in bindings
             ]
             for hook in self._start_hooks:
                 await _call(hook)
             for hook in self._stop_hooks:
                 stack.push_async_callback(_call, hook)
-            for one in self._bindings:  # after the hooks, which may create the topics
+            for one in bindings:  # after the hooks, which may create the topics
                 if one.outputs is not None:
                     await publisher.register_schema(one.outputs)
             stack.push_async_callback(client.stop_listeners)

@@ -33,6 +33,7 @@ class Connected(Model):
     address: str | None = None
     client_version: str | None = None
     connection_id: str | None = None
+    app_version: str | None = None
 
 
 def _connected(client: ClientInfo | None) -> dict[str, str]:
@@ -43,7 +44,7 @@ def _connected(client: ClientInfo | None) -> dict[str, str]:
         "address": client.address,
         "client_version": client.library,
         "connection_id": client.connection_id,
-    }
+    } | ({"app_version": client.app_version} if client.app_version else {})
 
 
 class Publisher(Connected):

@@ -121,6 +121,7 @@ class _Row:
             client_name=self.client_name,
             client_version=self._connection.client_version,
             client_id=self.client_id,
+            app_version=self._connection.app_version,
             connected_since_ms=self.connected_since_ms,
             publishes_to=self.publishes_to,
             consumes_from=self.consumes_from,

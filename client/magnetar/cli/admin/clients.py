@@ -14,10 +14,11 @@ if TYPE_CHECKING:
 def client_columns(client: ClientInfo | None) -> dict[str, str]:
     """Return the columns for a client. They are empty if it is unknown or hidden."""
     one = client or ClientInfo("", "")
+    app = one.app_version and f"app {one.app_version}"
     return {
         "user": one.user,
         "address": one.address,
-        "client": " ".join(filter(None, (one.client_id, one.library))),
+        "client": " ".join(filter(None, (one.client_id, one.library, app))),
         "connection": one.connection_id,
     }
 
