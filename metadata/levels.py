@@ -22,7 +22,9 @@ SEPARATE_USERS: Final = 16
 """The format version from which users of a tenant and of the cluster with one name are separate."""
 ENDED_SESSIONS: Final = 16
 """The format version from which brokers store the console's sessions that have ended."""
-LEVEL: Final = 16
+SCHEDULE_KEYS: Final = 17
+"""The format version from which a delayed message can replace another with the same key."""
+LEVEL: Final = 17
 """The newest format version that this release can read."""
 MINIMUM: Final = 15
 """The oldest format version that this release writes, which is the previous release's newest."""

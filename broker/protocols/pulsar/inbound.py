@@ -18,6 +18,7 @@ from magnetar.entry import (
 )
 from magnetar.entry.encode import wrap_foreign
 from magnetar.errors import InvalidArgument, InvalidFrame, MessageTooLarge, NotSupported
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 
 MIN_MESSAGE_BYTES: Final = 6
 """The size of an empty message in a batch."""
@@ -37,6 +38,7 @@ _OPTIONS: Final = frozenset(
 )
 """The fields of the metadata without which `_read_options` changes and refuses nothing."""
 _MIN_MERGED_BATCHES: Final = 4
+_SCHEDULE_KEY: Final = SCHEDULE_KEY_PROPERTY.encode()
 
 
 class Inbound:
@@ -182,8 +184,15 @@ def _read_options(checked: Inbound, wall_ms: Callable[[], int]) -> None:
         checked.messages = messages
     if is_opaque:
         checked.is_opaque, checked.is_chunk = True, is_chunk
-    if (due_ms := metadata.deliver_at_ms) and due_ms > wall_ms():
-        checked.deliver_at_ms = due_ms
+    if (due_ms := metadata.deliver_at_ms) > 0:
+        is_named = any(pair.key == _SCHEDULE_KEY for pair in metadata.properties)
+        if is_named and is_chunk:
+            raise NotSupported(
+                "a message in chunks cannot have a schedule key, because its chunks would replace"
+                " each other; send a smaller message, or leave the key out"
+            )
+        if is_named or due_ms > wall_ms():  # an overdue message must still replace the waiting one
+            checked.deliver_at_ms = due_ms
     if checked.deliver_at_ms or metadata.replicate_to:
         checked.needs_columns = True
     if metadata.transaction_low or metadata.transaction_high:

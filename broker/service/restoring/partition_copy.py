@@ -19,6 +19,7 @@ from broker.service.restoring.state_copy import StateCopy
 from broker.service.restoring.stored_state import read_state
 from broker.topic.log.compacted_entry import BLOCK_VERSION, parse_block
 from broker.topic.schedule.records import (
+    BatchScheduled,
     Cancelled,
     Moved,
     Target,
@@ -244,6 +245,10 @@ class PartitionCopy:
         if isinstance(record, Cancelled):
             targets = tuple(map(self._target, record.targets))
             return encode_schedule_record(replace(record, targets=targets))
+        if isinstance(record, BatchScheduled) and record.replacing is not None:
+            targets = tuple(map(self._target, record.replacing.targets))
+            replacing = replace(record.replacing, targets=targets)
+            return encode_schedule_record(replace(record, replacing=replacing))
         if isinstance(record, Moved):
             return encode_schedule_record(replace(record, target=self._target(record.target)))
         return body

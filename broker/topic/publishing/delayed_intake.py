@@ -9,14 +9,16 @@ from broker.api.half_messages import is_held
 from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.message_policies import check_delay
 from broker.topic.publishing.resends import Resends
+from broker.topic.schedule.keys.naming import check_keys, keys_of
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import BatchInFlight
 from broker.topic.state.schedule_positions import SchedulePositions
 from ledger.position import Position
 from magnetar.entry import EntryView, with_delivery_times
-from magnetar.errors import InvalidArgument
+from magnetar.errors import InvalidArgument, NotSupported
 from magnetar.runtime.clock import Clock
 from magnetar.runtime.network import Buffer
+from metadata.levels import SCHEDULE_KEYS
 
 TIME_MAX_MS = 2**63 - 1
 
@@ -42,7 +44,9 @@ class Intake:
         clock: Clock,
         resends: Resends,
         on_stored: Callable[[Sequence[Batch]], object],
+        level: Callable[[], int],
     ) -> None:
+        self._level = level
         self._schedule = schedule
         self._positions = positions
         self._clock = clock
@@ -89,6 +93,8 @@ class Intake:
         elif policies.max_delivery_delay_ms > 0 and not session.is_exempt:
             latest_ms = max((time_ms for time_ms in times_ms if not is_held(time_ms)), default=0)
             check_delay(latest_ms - self._clock.wall_ms(), policies)
+        if keys := keys_of(content):
+            self._check_keys(keys, times_ms)
         source.push(batch)
         batch.began_s = self._clock.monotonic_s()
         batch.size_bytes = len(content)
@@ -100,8 +106,19 @@ class Intake:
                 waiting(place)
             self._on_stored([batch])
 
-        self._schedule.append(content, times_ms, stored)
+        self._schedule.append(content, times_ms, stored, keys=keys)
         return Verdict.NEW
+
+    def _check_keys(self, keys: dict[int, str], times_ms: Sequence[int]) -> None:
+        check_keys(keys)
+        if any(is_held(times_ms[index]) for index in keys):
+            raise InvalidArgument("a half message cannot have a schedule key; send it without one")
+        if (level := self._level()) < SCHEDULE_KEYS:
+            raise NotSupported(
+                f"a schedule key needs format level {SCHEDULE_KEYS}, but the cluster has level"
+                f" {level}; upgrade all servers, and send the message again ten minutes after the"
+                " last old one has stopped"
+            )
 
 
 def delivery_times(batch: Buffer) -> Sequence[int]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -76,6 +77,7 @@ class PublishingState(Protocol):
     sources: Deduplication
     access: ProducerAccess
     schedule: SchedulePositions
+    level: Callable[[], int]
 
     def write(self, record: StateRecord, on_done: OnDone) -> None: ...
 

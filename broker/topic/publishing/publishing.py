@@ -109,7 +109,9 @@ class Publishing:
         )
         self.duplicates = Duplicates(clock, counters)
         self._resends = Resends(log, schedule, self.appending, self.backpressure, self.duplicates)
-        self.delayed = Intake(schedule, state.schedule, clock, self._resends, self.appending.count)
+        self.delayed = Intake(
+            schedule, state.schedule, clock, self._resends, self.appending.count, state.level
+        )
         self._decisions = Decisions(
             host=host,
             log=log,

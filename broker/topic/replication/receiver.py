@@ -26,6 +26,7 @@ from broker.topic.replication.schema_versions import ReceivedSchemas
 from broker.topic.replication.selection import cut
 from broker.topic.replication.shared_subscriptions import SharedSubscriptions
 from broker.topic.replication.suppliers import Suppliers
+from broker.topic.schedule.keys.naming import keys_of
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import HERE, OriginLedger, cluster_of, place_of
 from broker.topic.state.replication_records import Received
@@ -37,6 +38,7 @@ from magnetar.entry import Flag, Formats, Origin, SchedulePlace, check, parse_he
 from magnetar.errors import ConnectionFailed, InvalidFrame, MagnetarError
 from magnetar.wire import broker_pb2 as pb
 from magnetar.wire.options import received_bytes
+from metadata.levels import SCHEDULE_KEYS
 from tenants.clusters import peer_of
 from tenants.policies import UNLIMITED
 
@@ -292,14 +294,18 @@ class Receiver:
         self._topic.refuse_if_closing()
         self._topic.publish_gate.check_copies()
         for index, batch in cut(copy.batch, new) if known else [(0, copy.batch)]:
-            self._store(batch, self._copied(copy, index, delayed=delayed), copy.append_time_ms)
+            self._store(batch, self._copied(copy, index, delayed=delayed), copy)
         end = max(copy.number + count, last.end if last else 0)
         self._appended[ledger] = _Appended(end, self._entries, self._records)
 
-    def _store(self, batch: bytes, copied: Copied, time_ms: int) -> None:
-        header = parse_header(batch)
+    def _store(self, batch: bytes, copied: Copied, copy: pb.Copy) -> None:
+        header, time_ms = parse_header(batch), copy.append_time_ms
         if header.delayed:
-            self._topic.schedule.append(batch, delivery_times(batch), self._record_stored, copied)
+            times_ms, version = delivery_times(batch), copy.schedule_version
+            # Below that level, only the sender's cancellations replace messages.
+            is_keyed = version > 0 and self._replica.site.level() >= SCHEDULE_KEYS
+            keys = keys_of(batch) if is_keyed else None
+            self._topic.schedule.append(batch, times_ms, self._record_stored, copied, keys, version)
             self._records += 1
         else:
             if header.flags & Flag.PROVENANCE:

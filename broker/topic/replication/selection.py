@@ -15,7 +15,13 @@ from typing import Final
 from broker.topic.log.stored_entry import AbortedEntry, StoredEntry
 from broker.topic.replication.replica import Replica
 from broker.topic.replication.routes import Route
-from broker.topic.schedule.records import BatchScheduled, Cancelled, Moved, ScheduleRecord, Target
+from broker.topic.schedule.records import (
+    BatchScheduled,
+    Moved,
+    ScheduleRecord,
+    Target,
+    cancelled_by,
+)
 from broker.topic.state.cursor import full_mask
 from broker.topic.state.origin_map import (
     HERE,
@@ -167,13 +173,18 @@ class Selection:
         copied = record.header.copied or Copied(
             Origin(HERE, own.ledger_id, at.entry_id), schedule_number(at.entry_id)
         )
+        if self._route.carries(HERE):  # a replacement is a cancellation of this cluster (N2)
+            frame.cancelled.extend(self._spans(*cancelled_by(record, at.ledger_id, at.entry_id)))
         if not self._route.carries(copied.origin.cluster_id):
             return 0
         match record:
             case BatchScheduled():
-                return self._add_batch(frame, copied, *self._current_batch(at, record))
-            case Cancelled():
-                frame.cancelled.extend(self._spans(*record.targets))
+                before = len(frame.copies)
+                added = self._add_batch(frame, copied, *self._current_batch(at, record))
+                if record.replacing is not None:
+                    for copy in frame.copies[before:]:
+                        copy.schedule_version = record.replacing.version
+                return added
             case Moved():
                 due_ms = self._replica.topic.schedule.core.history.moved_to_ms(record.target.place)
                 for span in self._spans(record.target):
@@ -192,6 +203,8 @@ class Selection:
         history, batch = self._replica.topic.schedule.core.history, record.batch
         times_ms = list(EntryView(batch, verify=False).delivery_times_ms())
         mask = full_mask(len(times_ms))
+        for index in record.replacing.dropped if record.replacing else ():
+            mask ^= 1 << index
         if not history:
             return batch, mask
         for index in range(len(times_ms)):
@@ -199,7 +212,7 @@ class Selection:
             if history.was_cancelled(place) and record.header.copied:
                 times_ms[index] = _NEVER_MS  # in a ring, the peer must pass the cancellation on
             elif history.was_cancelled(place):
-                mask ^= 1 << index
+                mask &= ~(1 << index)
             elif due_ms := history.moved_to_ms(place):
                 times_ms[index] = due_ms
         return with_delivery_times(batch, times_ms), mask

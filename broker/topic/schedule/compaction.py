@@ -27,6 +27,7 @@ from broker.topic.schedule.memtable import Memtable
 from broker.topic.schedule.runs import scan
 from broker.topic.schedule.runs.blocks import Name, Status
 from broker.topic.schedule.runs.builder import RunBuilder
+from broker.topic.schedule.runs.keys import KeyEntry, Sequences
 from broker.topic.schedule.runs.reader import RunReader
 from broker.topic.schedule.runs.run import SortedRun
 from ledger.schedule_runs import Covered
@@ -134,7 +135,8 @@ class Compactor:
 
         `passed` is the sort key that delivery has reached. A run is kept if it has anything after
         that key, or is being merged. It is also kept if it cancels or reschedules a message that is
-        still stored elsewhere, because deleting the run would undo that change.
+        still stored elsewhere, because deleting the run would undo that change. Likewise, its
+        schedule keys may hide older messages with the same keys.
         """
         oldest_ledger = self._oldest_ledger()
         obsolete: list[SortedRun] = []
@@ -145,9 +147,7 @@ class Compactor:
             is_needed = run.footer.last > passed or is_named or run.ledger_id in self._merged
             (kept if is_needed else obsolete).append(run)
         while overriding := [
-            run
-            for run in obsolete
-            if any(run.footer.names.changed.overlaps(other.footer.names.every) for other in kept)
+            run for run in obsolete if any(_overrides(run, other) for other in kept)
         ]:
             kept += overriding
             obsolete = [run for run in obsolete if run not in overriding]
@@ -215,7 +215,7 @@ class Compactor:
 
     async def write_table(self, frozen: Frozen) -> SortedRun:
         """Write the frozen memtable to the bookies as a sorted run. Write errors propagate."""
-        builder = RunBuilder(self._limits.schedule_blocks)
+        builder = RunBuilder(self._limits.schedule_blocks, len(frozen.table.keys))
         writer = await self._store.begin()
         try:
             for mark, due in frozen.table.snapshot():
@@ -227,6 +227,9 @@ class Compactor:
             for name in self._names(frozen):
                 await _put(writer, builder.add_name(name))
             await _put(writer, builder.end_names())
+            for digest in sorted(frozen.table.keys):
+                await _put(writer, builder.add_key(frozen.table.keys[digest]))
+            await _put(writer, builder.end_keys())
             return await self._completed(writer, builder, (), frozen.covered)
         except BaseException as error:
             writer.abandon(f"writing the run failed: {error}")
@@ -334,7 +337,8 @@ class Compactor:
         propagate.
         """
         fired = self._fired()
-        builder = RunBuilder(self._limits.schedule_blocks)
+        max_keys = sum(run.footer.keys.count for run in runs if run.footer.keys)
+        builder, waiting = RunBuilder(self._limits.schedule_blocks, max_keys), Sequences()
         writer = await self._store.begin()
         try:
             dues_ms, sequences = array("q"), array("q")  # tombstones are written after the messages
@@ -344,6 +348,8 @@ class Compactor:
                     sequences.append(mark.sequence)
                 else:
                     await _put(writer, builder.add(mark, due))
+                    if max_keys:
+                        waiting.add(mark.sequence)
             await _put(writer, builder.end_messages())
             for mark in map(ScheduleMark, dues_ms, sequences, strict=False):
                 await _put(writer, builder.add_tombstone(mark))
@@ -351,6 +357,9 @@ class Compactor:
             async for name in self._kept_names(runs, fired):
                 await _put(writer, builder.add_name(name))
             await _put(writer, builder.end_names())
+            async for entry in self._kept_keys(runs, waiting):
+                await _put(writer, builder.add_key(entry))
+            await _put(writer, builder.end_keys())
             return await self._completed(writer, builder, runs, None)
         except BaseException as error:
             writer.abandon(f"writing the run failed: {error}")
@@ -382,6 +391,31 @@ class Compactor:
             waits = name.status is not Status.CANCELLED and name.mark > fired
             if waits or (name.status is not Status.SCHEDULED and overrides(name)):
                 yield name
+
+    async def _kept_keys(
+        self, runs: Sequence[SortedRun], waiting: Sequences
+    ) -> AsyncIterator[KeyEntry]:
+        """Yield the keys of the merged messages, and those that may hide another run's entry."""
+        others = [
+            keys
+            for run in self._core.runs.values()
+            if run not in runs and (keys := run.footer.keys)
+        ]
+        async for entry in scan.keys(self._reader, runs):
+            if entry.mark.sequence in waiting or any(
+                other.lowest_sequence < entry.mark.sequence
+                and other.block_of(entry.digest) is not None
+                for other in others
+            ):
+                yield entry
+
+
+def _overrides(run: SortedRun, other: SortedRun) -> bool:
+    """Return whether `run` may have a newer state of a message or a schedule key of `other`."""
+    keys, other_keys = run.footer.keys, other.footer.keys
+    if keys and other_keys and keys.highest_sequence > other_keys.lowest_sequence:
+        return True
+    return run.footer.names.changed.overlaps(other.footer.names.every)
 
 
 async def _put(writer: RunSink, block: bytes | None) -> None:

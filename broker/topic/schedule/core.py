@@ -35,6 +35,7 @@ from typing import Final, NamedTuple, Protocol
 
 from broker.topic.schedule.history import ChangeHistory
 from broker.topic.schedule.in_flight import InFlight
+from broker.topic.schedule.keys.naming import digest_of, keys_of
 from broker.topic.schedule.late import LATE_MS, Late, LateMessages
 from broker.topic.schedule.memtable import Memtable
 from broker.topic.schedule.pending_batch import PendingBatch, Waiting
@@ -43,10 +44,12 @@ from broker.topic.schedule.records import (
     Cancelled,
     Header,
     Moved,
+    Replacing,
     ScheduleRecord,
     Target,
 )
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyEntry
 from broker.topic.schedule.runs.run import SortedRun
 from broker.topic.schedule.tombstones import TombstoneStream
 from magnetar.entry import ScheduleMark, SchedulePlace
@@ -124,6 +127,13 @@ class _Admitted:
 
 
 @dataclass(frozen=True, slots=True)
+class _Replacing:
+    batch: PendingBatch
+    replacing: Replacing
+    digests: dict[int, bytes]
+
+
+@dataclass(frozen=True, slots=True)
 class _Cancelling:
     targets: tuple[Target, ...]
 
@@ -132,6 +142,11 @@ class _Cancelling:
 class _Moving:
     target: Target
     batch: PendingBatch
+    version: int | None
+
+
+def _digests(batch: Buffer) -> dict[int, bytes]:
+    return {index: digest_of(key) for index, key in keys_of(batch).items()}
 
 
 class ScheduleCore:
@@ -176,8 +191,9 @@ class ScheduleCore:
         self._frozen_sequence = 0
         self._held_back_ms = 0
         self._tombstones = TombstoneStream()
-        self._in_flight: InFlight[_Admitted | _Cancelling | _Moving] = InFlight()
+        self._in_flight: InFlight[_Admitted | _Replacing | _Cancelling | _Moving] = InFlight()
         self._changing: set[SchedulePlace] = set()
+        self._arriving: set[bytes] = set()
         self.history = ChangeHistory()
         self.late = LateMessages()
 
@@ -208,16 +224,39 @@ class ScheduleCore:
         return floor_ms
 
     def admit(
-        self, batch: Buffer, deliver_at_ms: Sequence[int], floor_ms: int | None = None
+        self,
+        batch: Buffer,
+        deliver_at_ms: Sequence[int],
+        floor_ms: int | None = None,
+        replacing: Replacing | None = None,
     ) -> PendingBatch:
         """Assign due times and sequence numbers to a batch whose record is about to be written.
 
-        Delivery times before `floor_ms` are raised to `floor_ms`.
+        Delivery times before `floor_ms` are raised to `floor_ms`. The targets of `replacing` must
+        be in the WAITING state.
         """
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         admitted = self._numbered(batch, deliver_at_ms, floor_ms)
-        self._in_flight.push(_Admitted(admitted), admitted.lowest)
+        if replacing is None:
+            self._in_flight.push(_Admitted(admitted), admitted.lowest)
+            return admitted
+        digests = _digests(batch)
+        self._arriving.update(digests.values())
+        self._changing.update(target.place for target in replacing.targets)
+        lowest = min([admitted.lowest, *(target.mark for target in replacing.targets)])
+        self._in_flight.push(_Replacing(admitted, replacing, digests), lowest)
         return admitted
+
+    def is_arriving(self, digest: bytes) -> bool:
+        """Return whether a message with this schedule key is being written."""
+        return digest in self._arriving
+
+    def key_entry(self, digest: bytes) -> KeyEntry | None:
+        """Return the newest message of a schedule key, if a memtable knows the key."""
+        for table in self._tables:
+            if (entry := table.keys.get(digest)) is not None:
+                return entry
+        return None
 
     def _numbered(
         self,
@@ -283,7 +322,12 @@ class ScheduleCore:
         self._in_flight.push(_Cancelling(targets), lowest)
 
     def move(
-        self, target: Target, batch: Buffer, deliver_at_ms: int, floor_ms: int | None = None
+        self,
+        target: Target,
+        batch: Buffer,
+        deliver_at_ms: int,
+        floor_ms: int | None = None,
+        version: int | None = None,
     ) -> PendingBatch:
         """Start rescheduling a message in the WAITING state. The caller writes the record.
 
@@ -293,7 +337,7 @@ class ScheduleCore:
         self._changing.add(target.place)
         floor_ms = self.floor_ms if floor_ms is None else floor_ms
         moved = self._numbered(batch, (deliver_at_ms,), floor_ms, target.place)
-        self._in_flight.push(_Moving(target, moved), min(target.mark, moved.lowest))
+        self._in_flight.push(_Moving(target, moved, version), min(target.mark, moved.lowest))
         return moved
 
     def stored(self, ledger_id: int, entry_id: int) -> None:
@@ -303,12 +347,40 @@ class ScheduleCore:
             case _Admitted(batch):
                 self.stored_sequence = batch.first_sequence + batch.count
                 self._insert(batch, ledger_id, entry_id)
+            case _Replacing(batch, replacing, digests):
+                self.stored_sequence = batch.first_sequence + batch.count
+                self._arriving.difference_update(digests.values())
+                self._insert(batch, ledger_id, entry_id)
+                self._replaced(batch, replacing, digests)
             case _Cancelling(targets):
                 self._cancelled(targets, (ledger_id, entry_id))
-            case _Moving(target, batch):
+            case _Moving(target, batch, version):
                 self.stored_sequence = batch.first_sequence + batch.count
                 self._moved_away(target, batch, (ledger_id, entry_id))
-                self._insert(batch, ledger_id, entry_id)
+                self._insert_moved(batch, version, ledger_id, entry_id)
+
+    def _insert_moved(
+        self, batch: PendingBatch, version: int | None, ledger_id: int, entry_id: int
+    ) -> None:
+        """Index a moved message again, so that its key is flushed to the same sorted run."""
+        digests = {} if version is None else _digests(batch.batch)
+        self._insert(batch, ledger_id, entry_id)
+        if version is not None:
+            self._replaced(batch, Replacing(version, (), ()), digests)
+
+    def _replaced(
+        self, batch: PendingBatch, replacing: Replacing, digests: dict[int, bytes]
+    ) -> None:
+        """Make the messages of an inserted batch the newest of their keys."""
+        dropped = {
+            index: Target(batch.mark_of(index), batch.place_of(index))
+            for index in replacing.dropped
+        }
+        self._cancelled([*replacing.targets, *dropped.values()], batch.key)
+        for index, digest in digests.items():
+            if index not in dropped:
+                mark, place = batch.mark_of(index), batch.place_of(index)
+                self._active.add_key(KeyEntry(digest, replacing.version, mark, place), batch.key)
 
     def _insert(self, batch: PendingBatch, ledger_id: int, entry_id: int) -> None:
         batch.ledger_id, batch.entry_id = ledger_id, entry_id
@@ -654,14 +726,17 @@ class ScheduleCore:
         self.unflushed_records += 1
         place = ledger_id, entry_id
         match record:
-            case BatchScheduled(head, batch):
-                self._insert(self._replayed(head, batch, deliver_at_ms, None), *place)
+            case BatchScheduled(head, batch, replacing):
+                replayed = self._replayed(head, batch, deliver_at_ms, None)
+                self._insert(replayed, *place)
+                if replacing is not None:
+                    self._replaced(replayed, replacing, _digests(batch))
             case Cancelled(_, targets):
                 self._cancelled(targets, place)
-            case Moved(head, target, batch):
+            case Moved(head, target, batch, version):
                 replayed = self._replayed(head, batch, deliver_at_ms, target.place)
                 self._moved_away(target, replayed, place)
-                self._insert(replayed, *place)
+                self._insert_moved(replayed, version, *place)
 
     def _replayed(
         self,

@@ -36,6 +36,7 @@ class ScheduledMessage:
     publish_time_ms: int
     size_bytes: int
     key: str | None
+    schedule_key: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

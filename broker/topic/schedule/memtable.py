@@ -7,10 +7,13 @@ from collections.abc import Iterator
 from typing import Final
 
 from broker.topic.schedule.pending_batch import PendingBatch, Waiting
+from broker.topic.schedule.runs.keys import KeyEntry
 from magnetar.entry import ScheduleMark, SchedulePlace
 
 TOMBSTONE_BYTES: Final = 300
 """Estimated memory per tombstone."""
+KEY_BYTES: Final = 400
+"""Estimated memory per schedule key."""
 
 
 class Memtable:
@@ -28,16 +31,23 @@ class Memtable:
 
         Each key maps to the position of the schedule record that made the change.
         """
+        self.keys: dict[bytes, KeyEntry] = {}
+        """The newest message of each schedule key, by digest.
+
+        An entry outlasts its message, because it hides the key's older entries in the sorted runs.
+        """
+        self._first_key: tuple[int, int] | None = None
         self.size_bytes = 0
 
     @property
     def is_empty(self) -> bool:
-        return not (self.batches or self.tombstones)
+        return not (self.batches or self.tombstones or self.keys)
 
     @property
     def oldest(self) -> tuple[int, int] | None:
         """The position of the oldest record that this memtable depends on, or None."""
         firsts = [next(iter(self.batches), None), next(iter(self.tombstones.values()), None)]
+        firsts.append(self._first_key)
         return min((first for first in firsts if first is not None), default=None)
 
     def insert(self, batch: PendingBatch) -> None:
@@ -45,6 +55,12 @@ class Memtable:
         self.size_bytes += batch.size_bytes
         if batch.original_place is not None:
             self.moved[batch.original_place] = batch
+
+    def add_key(self, entry: KeyEntry, record: tuple[int, int]) -> None:
+        if entry.digest not in self.keys:
+            self.size_bytes += KEY_BYTES
+        self.keys[entry.digest] = entry
+        self._first_key = self._first_key or record
 
     def drop(self, batch: PendingBatch) -> bool:
         """Remove a batch. Return False if it is not in this memtable."""

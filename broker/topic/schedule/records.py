@@ -10,6 +10,9 @@ All numbers are little-endian::
     kind 1: a batch, as its producer sent it
     kind 2: u32 count, then the targets to cancel
     kind 3: the target to reschedule, then a batch with that message and its new time
+    kind 4: i64 version, u32 count of targets, u32 count of indexes, the targets that the batch
+            replaces, the u32 indexes of its own messages that are replaced, then the batch
+    kind 5: i64 version, then as kind 3, for a message with a schedule key
 
 A message is due at its requested time, but never before the minimum due time, which is how far
 delivery had got when the record was made. Messages get sequence numbers in the order of the
@@ -27,13 +30,15 @@ from typing import Final, NamedTuple
 from crc32c import crc32c
 
 from broker.topic.state.replication_state import Copied
-from magnetar.entry import Origin, ScheduleMark, SchedulePlace
+from magnetar.entry import EntryView, Origin, ScheduleMark, SchedulePlace
 from magnetar.errors import CorruptRecord
 from magnetar.runtime.network import Buffer
 
 _FIXED: Final = struct.Struct("<IBBHQqqq")
 _TARGET: Final = struct.Struct("<qqQqI")
 _COUNT: Final = struct.Struct("<I")
+_KEYED: Final = struct.Struct("<qII")
+_KEY_VERSION: Final = struct.Struct("<q")
 _COPIED: Final = struct.Struct("<Qqq")
 _VERSION: Final = 1
 _COPY_VERSION: Final = 2
@@ -45,6 +50,8 @@ class _Kind(IntEnum):
     BATCH = 1
     CANCELLED = 2
     MOVED = 3
+    KEYED_BATCH = 4
+    KEYED_MOVED = 5
 
 
 class Target(NamedTuple):
@@ -66,11 +73,22 @@ class Header:
 
 
 @dataclass(frozen=True, slots=True)
+class Replacing:
+    """What the record of a batch with schedule keys cancels. It needs level `SCHEDULE_KEYS`."""
+
+    version: int
+    targets: tuple[Target, ...]
+    dropped: tuple[int, ...]
+    """The indexes of the batch's own messages that a newer message has already replaced."""
+
+
+@dataclass(frozen=True, slots=True)
 class BatchScheduled:
     """A record with a producer's batch, all of whose messages are delayed."""
 
     header: Header
     batch: Buffer
+    replacing: Replacing | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,13 +106,46 @@ class Moved:
     header: Header
     target: Target
     batch: Buffer
+    version: int | None = None
+    """The message's version, if it is the newest message of a schedule key."""
 
 
 ScheduleRecord = BatchScheduled | Cancelled | Moved
 
 
+def cancelled_by(record: ScheduleRecord, ledger_id: int, entry_id: int) -> tuple[Target, ...]:
+    """Return the messages that the record at this position cancels or replaces."""
+    if isinstance(record, Cancelled):
+        return record.targets
+    if isinstance(record, Moved) or record.replacing is None:
+        return ()
+    header, view = record.header, EntryView(record.batch, verify=False)
+    return record.replacing.targets + tuple(
+        Target(
+            ScheduleMark(
+                max(view.deliver_at_ms(index), header.floor_ms), header.first_sequence + index
+            ),
+            SchedulePlace(ledger_id, entry_id, index),
+        )
+        for index in record.replacing.dropped
+    )
+
+
 def encode_schedule_record(record: ScheduleRecord) -> bytes:
     match record:
+        case BatchScheduled(header, batch, Replacing(version, replaced, dropped)):
+            return _with_checksum(
+                _Kind.KEYED_BATCH,
+                header,
+                _KEYED.pack(version, len(replaced), len(dropped)),
+                *map(_pack_target, replaced),
+                *map(_COUNT.pack, dropped),
+                batch,
+            )
+        case Moved(header, target, batch, int(version)):
+            return _with_checksum(
+                _Kind.KEYED_MOVED, header, _KEY_VERSION.pack(version), _pack_target(target), batch
+            )
         case BatchScheduled():
             return _with_checksum(_Kind.BATCH, record.header, record.batch)
         case Cancelled():
@@ -162,6 +213,19 @@ def decode_schedule_record(data: Buffer) -> ScheduleRecord:
             case _Kind.MOVED:
                 (target,) = _targets(rest[: _TARGET.size], 1)
                 return Moved(header, target, rest[_TARGET.size :])
+            case _Kind.KEYED_BATCH:
+                key_version, count, indexes = _KEYED.unpack_from(rest)
+                end = _KEYED.size + count * _TARGET.size
+                dropped = struct.unpack_from(f"<{indexes}I", rest, end)
+                replacing = Replacing(
+                    key_version, _targets(rest[_KEYED.size : end], count), dropped
+                )
+                return BatchScheduled(header, rest[end + indexes * _COUNT.size :], replacing)
+            case _Kind.KEYED_MOVED:
+                (key_version,) = _KEY_VERSION.unpack_from(rest)
+                end = _KEY_VERSION.size + _TARGET.size
+                (target,) = _targets(rest[_KEY_VERSION.size : end], 1)
+                return Moved(header, target, rest[end:], key_version)
     except (struct.error, UnicodeDecodeError) as error:
         raise CorruptRecord(f"cannot decode a schedule record: {error}") from error
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from broker.topic.schedule.core import Known, State
 from broker.topic.schedule.interface import ScheduledMessage, SchedulePage, ScheduleResult
+from broker.topic.schedule.keys.naming import digest_of, key_of
 from broker.topic.schedule.late import Late
 from broker.topic.schedule.records import (
     TARGETS_PER_RECORD,
@@ -117,11 +118,17 @@ class Requests:
                 message = await self._schedule.message_in_runs(known.mark)
                 if message is None or self._look_up(place, elsewhere) != known:
                     continue  # it changed while it was read
+            version = None
+            if (key := key_of(message.view, message.batch_index)) is not None:
+                entry = await self._schedule.key_entry(digest_of(key))
+                if self._look_up(place, elsewhere) != known:
+                    continue
+                version = entry.version if entry is not None and entry.place == place else None
             batch = gather(
                 [(message.view, message.batch_index)], [place], deliver_at_ms=[deliver_at_ms]
             )
             await self._schedule.record_moved(
-                Target(known.mark, place), batch, deliver_at_ms, copied
+                Target(known.mark, place), batch, deliver_at_ms, copied, version
             )
             return ScheduleResult.MOVED
 
@@ -216,7 +223,7 @@ class Requests:
         limit = min(limit, PAGE_MAX)
         self._schedule.refuse_if_closing()
         after = max(ScheduleMark(from_ms, -1), parse_cursor(cursor))
-        found = await self._schedule.waiting(after, limit + 1, _described)
+        found = await self._schedule.waiting(after, limit + 1, described)
         if until_ms is not None:
             found = list(takewhile(lambda one: one[0].due_ms < until_ms, found))
         page = found[:limit]
@@ -226,7 +233,7 @@ class Requests:
         )
 
 
-def _described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
+def described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
     view, index = due.view, due.batch_index
     origin = view.origin(index)
     return ScheduledMessage(
@@ -237,6 +244,7 @@ def _described(mark: ScheduleMark, due: Due) -> ScheduledMessage:
         publish_time_ms=origin.publish_time_ms,
         size_bytes=len(view.payload(index)),
         key=view.key(index),
+        schedule_key=key_of(view, index),
     )
 
 

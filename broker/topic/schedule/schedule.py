@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from itertools import islice
@@ -25,6 +25,8 @@ from broker.topic.schedule.compaction import Compactor
 from broker.topic.schedule.core import NOTHING, Known, ScheduleCore, Taken
 from broker.topic.schedule.half_messages import HalfMessages, delayed_places
 from broker.topic.schedule.interface import SchedulePage, ScheduleResult
+from broker.topic.schedule.keys.admission import Admission
+from broker.topic.schedule.keys.requests import KeyRequests
 from broker.topic.schedule.late import LateMessageMover
 from broker.topic.schedule.loading import BlockLoader
 from broker.topic.schedule.memory import ScheduleMemory
@@ -33,15 +35,19 @@ from broker.topic.schedule.records import (
     Cancelled,
     Header,
     Moved,
+    Replacing,
     ScheduleRecord,
     Target,
+    cancelled_by,
     decode_schedule_record,
     encode_schedule_record,
 )
 from broker.topic.schedule.requests import Requests
 from broker.topic.schedule.runs.blocks import Name
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyEntry
 from broker.topic.schedule.runs.reader import RunReader
+from broker.topic.schedule.runs.run import SortedRun
 from broker.topic.state.replication_state import Copied, ReplicationState
 from broker.topic.state.schedule_positions import SchedulePositions
 from ledger.load_admission import before_replay
@@ -146,6 +152,7 @@ class Schedule:
         self._something_stored = Waiters()
         self._requests = Requests(self)
         self.half_messages = HalfMessages(self, self._requests, clock)
+        self.keys = KeyRequests(self, self._requests)
         self._late_mover = LateMessageMover(self.core.late, self._requests.move_late, self.fire)
         self._pauses = 0
         """Number of `pause_firing` calls that have not been undone.
@@ -157,6 +164,7 @@ class Schedule:
         self._memory = memory
         self._reader = RunReader(self._store.runs)
         self._loader = BlockLoader(self.core, self._reader, clock, self.fire)
+        self._admission = Admission(self.core, self._reader, clock, lambda: log.fired)
         self._compactor = Compactor(
             core=self.core,
             store=self._store.runs,
@@ -221,9 +229,8 @@ class Schedule:
         if position > self._positions.position:
             new_messages = len(times_ms) if isinstance(record, BatchScheduled) else 0
             self._replication.record_stored(position, new_messages, record.header.copied)
-            if isinstance(record, Cancelled):
-                self._replication.cancellation_stored(target.place for target in record.targets)
-                self._departures.cancelled(position, delayed_places(record.targets))
+            if targets := cancelled_by(record, position.ledger_id, position.entry_id):
+                self._report_cancelled(position, targets)
         if waits:
             self.core.replay(position.ledger_id, position.entry_id, record, times_ms)
         self.core.resume(NOTHING, record.header.first_sequence + len(times_ms), 0)
@@ -237,6 +244,7 @@ class Schedule:
         self._stopped = True
         self._disarm()
         self._loader.stop()
+        self._admission.stop()
         self._compactor.stop()
         self._late_mover.stop()
         self._memory.left(self)
@@ -245,7 +253,11 @@ class Schedule:
     @property
     def blocked_reason(self) -> str | None:
         """The error that keeps the schedule from making progress, or None."""
-        return self._loader.blocked_reason or self._compactor.blocked_reason
+        return (
+            self._loader.blocked_reason
+            or self._compactor.blocked_reason
+            or self._admission.blocked_reason
+        )
 
     @property
     def congested(self) -> bool:
@@ -278,13 +290,13 @@ class Schedule:
 
     @property
     def pending_bytes(self) -> int:
-        """The size of the records that are being written."""
-        return self._store.pending_bytes
+        """The size of the records that are being written, or wait for their turn."""
+        return self._store.pending_bytes + self._admission.size_bytes
 
     @property
     def in_flight(self) -> bool:
         """Whether schedule records or log entries of due messages are being written."""
-        return bool(self._store.pending_bytes or self._firing)
+        return bool(self.pending_bytes or self._firing)
 
     # --- records
 
@@ -294,24 +306,41 @@ class Schedule:
         deliver_at_ms: Sequence[int],
         on_stored: OnRecorded,
         copied: Copied | None = None,
+        keys: Mapping[int, str] | None = None,
+        version: int | None = None,
     ) -> None:
         """Add a batch of delayed messages to the schedule.
 
         Once the batch is durable, `on_stored` is called with the position of its record. Callbacks
         run in the order of the `append` calls. If the write fails, the topic closes and `on_stored`
         is not called.
+
+        With `keys`, which are those of `keys_of`, the messages replace the waiting ones with the
+        same keys. A peer's copy has a `version`, and replaces only lower ones.
         """
-        header = self._header(deliver_at_ms, copied)
-        body = encode_schedule_record(BatchScheduled(header, batch))
-        count = len(deliver_at_ms)
-        self.core.admit(memoryview(body)[len(body) - len(batch) :], deliver_at_ms, header.floor_ms)
 
-        def stored(place: Position) -> None:
-            self._counters.scheduled_messages += count
-            self._replication.record_stored(place, count, copied)
-            on_stored(place)
+        def write(batch: Buffer, replacing: Replacing | None) -> None:
+            header = self._header(deliver_at_ms, copied)
+            body = encode_schedule_record(BatchScheduled(header, batch, replacing))
+            content, count = memoryview(body)[len(body) - len(batch) :], len(deliver_at_ms)
+            self.core.admit(content, deliver_at_ms, header.floor_ms, replacing)
 
-        self._write(body, stored)
+            def stored(place: Position) -> None:
+                self._counters.scheduled_messages += count
+                self._replication.record_stored(place, count, copied)
+                record = BatchScheduled(header, content, replacing)
+                if targets := cancelled_by(record, place.ledger_id, place.entry_id):
+                    self._counters.cancelled_messages += len(targets)
+                    self._report_cancelled(place, targets)
+                on_stored(place)
+
+            self._write(body, stored)
+
+        self._admission.submit(batch, keys or {}, version, write)
+
+    def _report_cancelled(self, position: Position, targets: Sequence[Target]) -> None:
+        self._departures.cancelled(position, delayed_places(targets))
+        self._replication.cancellation_stored(target.place for target in targets)
 
     def record_cancelled(self, targets: tuple[Target, ...]) -> asyncio.Future[None]:
         """Write a record that cancels pending messages.
@@ -324,14 +353,18 @@ class Schedule:
         self.core.cancel(targets)
 
         def stored(position: Position) -> None:
-            self._departures.cancelled(position, delayed_places(targets))
             self._counters.cancelled_messages += len(targets)
-            self._replication.cancellation_stored(target.place for target in targets)
+            self._report_cancelled(position, targets)
 
         return self._written(body, stored)
 
     def record_moved(
-        self, target: Target, batch: bytes, deliver_at_ms: int, copied: Copied | None = None
+        self,
+        target: Target,
+        batch: bytes,
+        deliver_at_ms: int,
+        copied: Copied | None = None,
+        version: int | None = None,
     ) -> asyncio.Future[None]:
         """Write a record that reschedules a pending message.
 
@@ -339,9 +372,9 @@ class Schedule:
         raises NotOwner if the topic closes first. Cancelling the future does not stop the write.
         """
         header = self._header((deliver_at_ms,), copied)
-        body = encode_schedule_record(Moved(header, target, batch))
+        body = encode_schedule_record(Moved(header, target, batch, version))
         content = memoryview(body)[len(body) - len(batch) :]
-        self.core.move(target, content, deliver_at_ms, header.floor_ms)
+        self.core.move(target, content, deliver_at_ms, header.floor_ms, version)
 
         def stored(place: Position) -> None:
             self._replication.record_stored(place, 0, copied)
@@ -393,6 +426,7 @@ class Schedule:
                 self._positions.next_sequence, self.core.next_sequence
             )
             on_stored(result)
+            self._admission.advance()
             self._host.entry_stored(len(body))
             self._count_memory()
             self._something_stored.wake()
@@ -472,16 +506,27 @@ class Schedule:
 
     async def name_in_runs(self, place: SchedulePlace) -> Name | None:
         """Return a message's latest index entry in the sorted runs on the bookies, or None."""
+        return await self._from_runs(lambda runs: self._reader.find(runs, place))
+
+    async def key_entry(self, digest: bytes) -> KeyEntry | None:
+        """Return the newest message of the schedule key with this digest, or None."""
+        if (entry := self.core.key_entry(digest)) is not None:
+            return entry
+        entry = await self._from_runs(lambda runs: self._reader.find_key(runs, digest))
+        return self.core.key_entry(digest) or entry
+
+    async def _from_runs[T](self, read: Callable[[Sequence[SortedRun]], Awaitable[T]]) -> T:
+        """Read from the sorted runs, and again if a flush or a merge changes them meanwhile."""
         while True:
             runs = list(self.core.runs.values())
             try:
-                name = await self._reader.find(runs, place)
+                found = await read(runs)
             except LedgerNotFound:
                 if runs == list(self.core.runs.values()):
                     raise
             else:
                 if runs == list(self.core.runs.values()):
-                    return name
+                    return found
 
     async def message_in_runs(self, mark: ScheduleMark) -> Due | None:
         """Return the message with this sort key from the sorted runs on the bookies, or None."""
@@ -504,8 +549,9 @@ class Schedule:
             for entry in entries:
                 after = entry.position
                 record = decode_schedule_record(entry.body)
-                if after <= last and isinstance(record, Cancelled):
-                    yield delayed_places(record.targets)
+                targets = cancelled_by(record, after.ledger_id, after.entry_id)
+                if after <= last and targets:
+                    yield delayed_places(targets)
 
     # --- freeing space
 
@@ -668,6 +714,7 @@ class Schedule:
             self._host.fail(result)
             return
         self._departures.fired(result)
+        self._admission.advance()
         counters = self._counters
         counters.fired_messages += len(taken.messages)
         counters.fired_entries += 1

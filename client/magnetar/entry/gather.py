@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from magnetar.entry.encode import Columns, encode_batch
+from magnetar.entry.headers import encode_headers, parse_headers
 from magnetar.entry.layout import Codec, Flag, columns_except
 from magnetar.entry.provenance import Provenance, SchedulePlace, encode_provenance
 from magnetar.entry.view import EntryView
 from magnetar.errors import InvalidArgument
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, SCHEDULED_AS_PROPERTY
 
 _COPIED_COLUMNS = columns_except(
     Flag.CHECKSUMS,  # kept only if every message has one
@@ -33,7 +35,8 @@ def gather(
     batch is compressed only if all source batches use the same codec.
 
     `places` has one item per message: where a delayed message was stored while it waited, or None.
-    If `deliver_at_ms` is given, it replaces the original delivery times.
+    If `deliver_at_ms` is given, it replaces the original delivery times. Otherwise the messages
+    are due, and their schedule keys become the property `SCHEDULED_AS_PROPERTY`.
     """
     if not messages:
         raise InvalidArgument("a batch must contain at least one message")
@@ -56,6 +59,8 @@ def gather(
     for column in _COPIED_COLUMNS:
         if flags & column.flag:
             setattr(columns, column.name, [view.value(column, index) for view, index in messages])
+    if deliver_at_ms is None and columns.properties:
+        _release_schedule_keys(columns)
     view = messages[0][0]
     return encode_batch(
         "",
@@ -66,3 +71,21 @@ def gather(
         columns=columns,
         derived=True,
     )
+
+
+def _release_schedule_keys(columns: Columns) -> None:
+    """Rename the keys, because clients of all protocols copy properties when they retry (N5)."""
+    properties, blocks = list(columns.properties or ()), list(columns.headers or ())
+    waiting, due = SCHEDULE_KEY_PROPERTY.encode(), SCHEDULED_AS_PROPERTY.encode()
+    for index, texts in enumerate(properties):
+        if not texts or SCHEDULE_KEY_PROPERTY not in texts:
+            continue
+        properties[index] = renamed = dict(texts)
+        renamed[SCHEDULED_AS_PROPERTY] = renamed.pop(SCHEDULE_KEY_PROPERTY)
+        if blocks and (block := blocks[index]):
+            blocks[index] = encode_headers(
+                (due if name == waiting else name, value)
+                for name, value in parse_headers(block)
+                if name != due
+            )
+    columns.properties, columns.headers = properties, blocks or None

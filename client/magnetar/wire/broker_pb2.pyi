@@ -2984,6 +2984,7 @@ class Copy(_message.Message):
     DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
     APPEND_TIME_MS_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    SCHEDULE_VERSION_FIELD_NUMBER: _builtins.int
     origin: _builtins.str
     ledger_id: _builtins.int
     entry_id: _builtins.int
@@ -2995,6 +2996,8 @@ class Copy(_message.Message):
     deliver_at_ms: _builtins.int
     append_time_ms: _builtins.int
     """When the sender's log stored the batch. 0 means unknown."""
+    schedule_version: _builtins.int
+    """Of two delayed messages with one schedule key, the higher version stays. 0 means no keys."""
     @_builtins.property
     def moved(self) -> Global___Span:
         """Instead of a batch: the delayed message that moves to `deliver_at_ms`."""
@@ -3015,10 +3018,11 @@ class Copy(_message.Message):
         deliver_at_ms: _builtins.int = ...,
         append_time_ms: _builtins.int = ...,
         acknowledged: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        schedule_version: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["moved", b"moved"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "append_time_ms", b"append_time_ms", "batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "append_time_ms", b"append_time_ms", "batch", b"batch", "deliver_at_ms", b"deliver_at_ms", "entry_id", b"entry_id", "ledger_id", b"ledger_id", "moved", b"moved", "number", b"number", "origin", b"origin", "schedule_version", b"schedule_version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -27,6 +27,7 @@ from magnetar.entry import Columns, EntryView, Flag, WireProtocol, encode_batch
 from magnetar.entry.headers import TAG_PROPERTY
 from magnetar.entry.layout import COLUMNS, MAX_PROPERTIES
 from magnetar.errors import InvalidArgument, InvalidFrame
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 
 MAX_TTL_MS: Final = 315_360_000_000
 ZERO_TTL_MS: Final = 100
@@ -225,15 +226,16 @@ def encode_messages(
 ) -> bytes:
     """Encode a batch for a queue. The key of a message is its routing key, if it was routed."""
     properties = [one.properties for one in messages]
+    texts = [
+        _with_deaths(one) if one.published_deaths else one.properties.texts or None
+        for one in messages
+    ]
     columns = Columns(
         event_times_ms=[one.timestamp_ms for one in properties],
         deliver_at_ms=deliver_at_ms,
         expires_after_ms=None if deliver_at_ms else [one.ttl_ms for one in properties],
         partition_keys=[(one.routing_key or None) if one.exchange else None for one in messages],
-        properties=[
-            _with_deaths(one) if one.published_deaths else one.properties.texts or None
-            for one in messages
-        ],
+        properties=[*map(_without_schedule_key, texts)] if deliver_at_ms else texts,
         priorities=[min(one.priority, max_priority) for one in properties],
         envelopes=[
             _ENVELOPE + address(one.exchange, one.routing_key) + one.properties.encoded
@@ -244,6 +246,11 @@ def encode_messages(
     return encode_batch(
         producer_name, first_sequence_id, bodies, publish_time_ms=now_ms, columns=columns
     )
+
+
+def _without_schedule_key(texts: dict[str, str] | None) -> dict[str, str] | None:
+    """AMQP's receivers get the headers unchanged and publish them again, so none is a key (N5)."""
+    return texts and {name: text for name, text in texts.items() if name != SCHEDULE_KEY_PROPERTY}
 
 
 def _with_deaths(message: Message) -> dict[str, str]:

@@ -14,7 +14,9 @@ The blocks are sorted by kind, and the kind decides what follows:
    messages in other runs that were cancelled or rescheduled.
 3. Names, the index by message id: zlib-compressed columns of i64 ledger ids, i64 entry ids, u32
    batch indexes, i64 due times, i64 sequence numbers and u8 statuses, sorted by message id.
-4. Footer: the last entry of every run. See `Footer`.
+4. Keys (kind 5), the index by schedule key: rows of a 16-byte digest, i64 version, i64 due time,
+   i64 sequence number and the message id, sorted by digest.
+5. Footer (kind 4): the last entry of every run. See `Footer`.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ from typing import Final, NamedTuple
 
 from crc32c import crc32c
 
+from broker.topic.schedule.runs.keys import ROW, KeyBlock, KeyFilter, KeyIndex
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace
 from magnetar.entry.layout import column_bytes, read_column
 from magnetar.errors import CorruptRecord, InvalidFrame
@@ -37,6 +40,8 @@ _HEAD: Final = struct.Struct("<IBBHI")
 _VERSION: Final = 1
 _NAME_BYTES: Final = 8 * 4 + 4 + 1
 _FOOTER: Final = struct.Struct("<qqqqqII")
+_KEYS: Final = struct.Struct("<qqqII")
+_DIGEST: Final = struct.Struct("16s")
 _PLACE: Final = struct.Struct("<qqi")
 
 
@@ -45,6 +50,7 @@ class Kind(IntEnum):
     TOMBSTONES = 2
     NAMES = 3
     FOOTER = 4
+    KEYS = 5
 
 
 class Status(IntEnum):
@@ -149,7 +155,7 @@ class Footer:
     """A sorted run's footer: its block indexes and its highest sort key, `last`.
 
     The ledger has the message blocks first, then the tombstone blocks, then the blocks of the
-    message id index (`names`).
+    message id index (`names`), then those of the schedule keys.
     """
 
     messages: Index
@@ -157,6 +163,7 @@ class Footer:
     names: NameIndex
     last: ScheduleMark
     message_bytes: int
+    keys: KeyIndex | None = None
 
 
 def _with_checksum(kind: Kind, count: int, *parts: Buffer) -> bytes:
@@ -265,6 +272,32 @@ def decode_names(data: Buffer) -> list[Name]:
     ]
 
 
+def encode_keys(block: KeyBlock) -> bytes:
+    return _with_checksum(Kind.KEYS, len(block), block.rows)
+
+
+def decode_keys(data: Buffer) -> KeyBlock:
+    """Decode a block of the index by schedule key. Raises CorruptRecord."""
+    count, rest = _verify_header(data, Kind.KEYS)
+    if len(rest) != count * ROW.size:
+        raise CorruptRecord(
+            f"invalid block of schedule keys: its size does not match its {count} entries"
+        )
+    return KeyBlock(bytes(rest))
+
+
+def _decode_key_index(rest: memoryview) -> KeyIndex | None:
+    """Decode the end of a footer. Return None unless it is exactly an index of keys."""
+    if len(rest) < _KEYS.size:
+        return None
+    count, lowest, highest, blocks, words = _KEYS.unpack_from(rest)
+    end = _KEYS.size + blocks * _DIGEST.size
+    if not (blocks and words) or len(rest) != end + 8 * words:
+        return None
+    firsts = [first for (first,) in _DIGEST.iter_unpack(rest[_KEYS.size : end])]
+    return KeyIndex(count, firsts, KeyFilter(read_column(rest, end, "q", words)), lowest, highest)
+
+
 def encode_footer(footer: Footer) -> bytes:
     """Encode the footer, which is the last entry of a sorted run."""
     blocks = [len(footer.messages), len(footer.tombstones), len(footer.names)]
@@ -289,6 +322,10 @@ def encode_footer(footer: Footer) -> bytes:
         column_bytes(names.entry_ids),
         column_bytes(names.batch_indexes),
     ]
+    if (keys := footer.keys) is not None:
+        sequences = keys.lowest_sequence, keys.highest_sequence
+        sizes = _KEYS.pack(keys.count, *sequences, len(keys.firsts), len(keys.filter.words))
+        columns += [sizes, *keys.firsts, column_bytes(keys.filter.words)]
     return _with_checksum(Kind.FOOTER, blocks[0], fixed, *columns)
 
 
@@ -317,7 +354,8 @@ def decode_footer(data: Buffer) -> Footer:
         raise CorruptRecord(
             f"cannot decode the footer of a ledger of delayed messages: {error}"
         ) from error
-    if at != len(rest):
+    keys = _decode_key_index(rest[at:])
+    if at != len(rest) and keys is None:
         raise CorruptRecord("unexpected bytes after the footer of a ledger of delayed messages")
     (
         dues,
@@ -336,4 +374,5 @@ def decode_footer(data: Buffer) -> Footer:
         NameIndex(ledger_ids, entry_ids, indexes, NameRange(*places[:2]), NameRange(*places[2:])),
         ScheduleMark(due_ms, sequence),
         message_bytes,
+        keys,
     )

@@ -1,4 +1,4 @@
-"""Builds the blocks of a sorted run: messages, then tombstones, then the message id index."""
+"""Builds the blocks of a sorted run: messages, tombstones, then the indexes by id and by key."""
 
 from __future__ import annotations
 
@@ -15,11 +15,13 @@ from broker.topic.schedule.runs.blocks import (
     NameRange,
     Status,
     encode_footer,
+    encode_keys,
     encode_messages,
     encode_names,
     encode_tombstones,
 )
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyBlock, KeyEntry, KeyFilter, KeyIndex
 from magnetar.entry import Codec, ScheduleMark, SchedulePlace, gather
 
 
@@ -49,7 +51,7 @@ class RunBuilder:
     remaining partial block, if there is one.
     """
 
-    def __init__(self, limits: BlockLimits | None = None) -> None:
+    def __init__(self, limits: BlockLimits | None = None, max_keys: int = 0) -> None:
         self._limits = limits or BlockLimits()
         self._messages: list[tuple[ScheduleMark, Due]] = []
         self._message_bytes = 0
@@ -60,6 +62,12 @@ class RunBuilder:
         self._tombstone_index = _Marks()
         self._names: list[Name] = []
         self._name_index = NameIndex(array("q"), array("q"), array("I"), NO_NAMES, NO_NAMES)
+        self._keys: list[KeyEntry] = []
+        self._key_count = 0
+        self._key_sequences: tuple[int, ...] = ()
+        """The lowest and the highest sequence number among the keys' entries."""
+        self._first_keys: list[bytes] = []
+        self._key_filter = KeyFilter.sized_for(max_keys)
         self._last = ScheduleMark(-1, -1)
 
     def add(self, mark: ScheduleMark, due: Due) -> bytes | None:
@@ -125,14 +133,35 @@ class RunBuilder:
         self._name_index.batch_indexes.append(first.batch_index)
         return encode_names(names)
 
+    def add_key(self, entry: KeyEntry) -> bytes | None:
+        block = self.end_keys() if len(self._keys) >= self._limits.names else None
+        self._keys.append(entry)
+        self._key_filter.add(entry.digest)
+        return block
+
+    def end_keys(self) -> bytes | None:
+        if not self._keys:
+            return None
+        entries, self._keys = self._keys, []
+        self._key_count += len(entries)
+        sequences = [*self._key_sequences, *(entry.mark.sequence for entry in entries)]
+        self._key_sequences = min(sequences), max(sequences)
+        self._first_keys.append(entries[0].digest)
+        return encode_keys(KeyBlock.of(entries))
+
     def footer(self) -> tuple[Footer, bytes]:
         """Return the footer and its encoding. Call this last."""
+        keys = None
+        if self._key_count:
+            lowest, highest = self._key_sequences
+            keys = KeyIndex(self._key_count, self._first_keys, self._key_filter, lowest, highest)
         footer = Footer(
             self._message_index.index(),
             self._tombstone_index.index(),
             self._name_index,
             self._last,
             self._stored_bytes,
+            keys,
         )
         return footer, encode_footer(footer)
 

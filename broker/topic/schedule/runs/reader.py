@@ -1,4 +1,4 @@
-"""Reads sorted runs from the bookies, and finds delayed messages by id or due time."""
+"""Reads sorted runs from the bookies, and finds delayed messages by id, key or due time."""
 
 from __future__ import annotations
 
@@ -17,11 +17,13 @@ from broker.topic.schedule.runs.blocks import (
     Name,
     Status,
     decode_footer,
+    decode_keys,
     decode_messages,
     decode_names,
     decode_tombstones,
 )
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyBlock, KeyEntry, newest
 from broker.topic.schedule.runs.run import SortedRun, block_of, position_after
 from magnetar.entry import ScheduleMark, SchedulePlace
 from magnetar.ids import LedgerId
@@ -69,6 +71,18 @@ class RunReader:
             names = decode_names(await self._entry(run, run.first_names + number))
             self._names[key] = names
         return names
+
+    async def keys(self, run: SortedRun, number: int) -> KeyBlock:
+        return decode_keys(await self._entry(run, run.first_keys + number))
+
+    async def find_key(self, runs: Iterable[SortedRun], digest: bytes) -> KeyEntry | None:
+        """Return the newest message of a schedule key in these sorted runs, or None."""
+        found = [
+            (await self.keys(run, number)).find(digest)
+            for run in runs
+            if (number := run.keys_block_of(digest)) is not None
+        ]
+        return newest(entry for entry in found if entry is not None)
 
     async def _entry(self, run: SortedRun, entry_id: int) -> bytes:
         return (await self._store.read(run.ledger_id, entry_id, 1, 1))[0]

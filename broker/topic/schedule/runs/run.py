@@ -178,6 +178,15 @@ class SortedRun:
         """The entry id of the first block of the message id index."""
         return len(self.footer.messages) + len(self.footer.tombstones)
 
+    @property
+    def first_keys(self) -> int:
+        """The entry id of the first block of the index by schedule key."""
+        return self.first_names + len(self.footer.names)
+
+    def keys_block_of(self, digest: bytes) -> int | None:
+        """Return the number of the block that may list this schedule key, or None."""
+        return None if self.footer.keys is None else self.footer.keys.block_of(digest)
+
     def names_block_of(self, place: SchedulePlace) -> int | None:
         """Return the number of the index block that may list the message whose id is `place`.
 

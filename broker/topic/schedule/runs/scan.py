@@ -7,9 +7,11 @@ from collections.abc import AsyncIterator, Sequence
 
 from broker.topic.schedule.runs.blocks import MarkBlock, Name
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyEntry
 from broker.topic.schedule.runs.reader import RunReader, resolved
 from broker.topic.schedule.runs.run import SortedRun, block_of, position_after
 from magnetar.entry import ScheduleMark
+from magnetar.runtime.clock import yield_to_loop
 
 
 class _Scan:
@@ -123,6 +125,32 @@ async def names(reader: RunReader, runs: Sequence[SortedRun]) -> AsyncIterator[N
     newest = resolved(same)
     if newest is not None:
         yield newest
+
+
+async def keys(reader: RunReader, runs: Sequence[SortedRun]) -> AsyncIterator[KeyEntry]:
+    """Yield the newest entry of each schedule key in the sorted runs, ordered by digest."""
+    heap: list[tuple[bytes, int, KeyEntry, AsyncIterator[KeyEntry]]] = []
+
+    async def push_next(stream: AsyncIterator[KeyEntry]) -> None:
+        if (entry := await anext(stream, None)) is not None:
+            heapq.heappush(heap, (entry.digest, -entry.mark.sequence, entry, stream))
+
+    for run in runs:
+        await push_next(_keys_of(reader, run))
+    before = b""
+    while heap:
+        digest, _, entry, stream = heapq.heappop(heap)
+        if digest != before:
+            yield entry
+        before = digest
+        await push_next(stream)
+
+
+async def _keys_of(reader: RunReader, run: SortedRun) -> AsyncIterator[KeyEntry]:
+    for number in range(len(run.footer.keys.firsts) if run.footer.keys else 0):
+        for entry in await reader.keys(run, number):
+            yield entry
+        await yield_to_loop()
 
 
 async def _names_of(reader: RunReader, run: SortedRun) -> AsyncIterator[Name]:

@@ -176,6 +176,25 @@ def test_a_delayed_message_comes_when_it_is_due(client, sdk, topic):
     expect_nothing(consumer)
 
 
+def test_an_overdue_message_replaces_the_one_with_its_schedule_key(client, sdk, topic):
+    consumer = client.subscribe(topic, "s", consumer_type=pulsar.ConsumerType.Shared)
+    producer, named = client.create_producer(topic), {"magnetar.schedule_key": "a"}
+    producer.send(b"tomorrow", named, deliver_after=timedelta(days=1))
+    producer.send(b"now", named, deliver_at=1)
+
+    message = consumer.receive(WAIT_MS)
+
+    assert (message.data(), message.properties()) == (b"now", {"magnetar.scheduled_as": "a"})
+    assert sdk.admin.topics.stats(topic).scheduled_messages == 0
+
+
+def test_chunks_cannot_have_a_schedule_key(client, sdk, topic):
+    producer = client.create_producer(topic, chunking_enabled=True)
+    with pytest.raises(pulsar.ChecksumError):
+        producer.send(bytes(6 << 20), {"magnetar.schedule_key": "a"}, deliver_at=1 << 42)
+    assert sdk.admin.topics.stats(topic).scheduled_messages == 0
+
+
 @pytest.mark.parametrize("delayed", [False, True])
 def test_encrypted_messages_pass_through(client, sdk, topic, tmp_path, delayed):
     key, pem = rsa.generate_private_key(65_537, 2_048), serialization.Encoding.PEM

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from broker.api.requests import Receipt
+from broker.settings import BrokerLimits
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
 from tests.broker.world import Node, Publisher, World
@@ -82,11 +83,11 @@ async def pass_time(node: Node, milliseconds: int) -> None:
     (await node.topic()).schedule.fire()
 
 
-async def takeover(made: World, node: Node, name: str) -> Node:
+async def takeover(made: World, node: Node, name: str, limits: BrokerLimits | None = None) -> Node:
     """Kill the owner, and load the topic at a new broker with the same clock offset."""
     offset_ms = node.clock.wall_offset_ms
     await made.kill(node)
-    following = await made.broker(name)
+    following = await made.broker(name, limits=limits)
     following.clock.wall_offset_ms = offset_ms
     await following.topic()
     return following

@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 from array import array
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from broker.settings import BlockLimits
+from broker.topic.schedule.keys.naming import digest_of
 from broker.topic.schedule.runs.blocks import (
     Footer,
     Name,
     Status,
     decode_footer,
+    decode_keys,
     decode_messages,
     decode_names,
     decode_tombstones,
+    encode_keys,
     encode_messages,
     encode_names,
     encode_tombstones,
 )
 from broker.topic.schedule.runs.builder import RunBuilder
 from broker.topic.schedule.runs.due import Due
+from broker.topic.schedule.runs.keys import KeyBlock, KeyEntry
 from broker.topic.schedule.runs.run import MarkCursor, SortedRun
 from magnetar.entry import Columns, EntryView, ScheduleMark, SchedulePlace, encode_batch, gather
 from magnetar.errors import CorruptRecord
@@ -39,6 +44,10 @@ NAMES = [
     Name(SchedulePlace(3, 4, 1), ScheduleMark(8, 6), Status.MOVED),
     Name(SchedulePlace(3, 4, 2), ScheduleMark(-1, -1), Status.CANCELLED),
 ]
+KEYS = sorted(
+    KeyEntry(digest_of(key), 2**60 + index, MARKS[index], SchedulePlace(3, 4, index))
+    for index, key in enumerate(("order-17", "é", "c"))
+)
 
 
 def messages() -> bytes:
@@ -50,9 +59,9 @@ def messages() -> bytes:
     return encode_messages(array("q", [6, 5]), batch)
 
 
-def build() -> tuple[list[bytes], Footer]:
+def build(keys: Sequence[KeyEntry] = ()) -> tuple[list[bytes], Footer]:
     """A run with several blocks of each kind, as its ledger would hold it."""
-    builder = RunBuilder(BlockLimits(messages=2, tombstones=2, names=2))
+    builder = RunBuilder(BlockLimits(messages=2, tombstones=2, names=2), len(keys))
     blocks: list[bytes | None] = []
     for mark, index in zip(MARKS, (1, 0, 2), strict=True):
         blocks.append(builder.add(mark, Due(VIEW, index, SchedulePlace(3, 4, index))))
@@ -61,6 +70,7 @@ def build() -> tuple[list[bytes], Footer]:
     blocks.append(builder.end_tombstones())
     blocks += [builder.add_name(name) for name in NAMES]
     blocks.append(builder.end_names())
+    blocks += [*map(builder.add_key, keys), builder.end_keys()]
     footer, body = builder.footer()
     return [*(block for block in blocks if block is not None), body], footer
 
@@ -69,6 +79,8 @@ BLOCKS = {
     "run_messages": messages,
     "run_tombs": lambda: encode_tombstones(MARKS),
     "run_foot": lambda: build()[0][-1],
+    "run_keys": lambda: encode_keys(KeyBlock.of(KEYS)),
+    "run_foot_with_keys": lambda: build(KEYS)[0][-1],
 }
 
 
@@ -90,6 +102,8 @@ def test_golden_blocks_are_read_as_ever() -> None:
     assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences, strict=False)] == MARKS
     assert decode_names(stored("run_names")) == NAMES
     assert decode_footer(stored("run_foot")) == build()[1]
+    assert [*decode_keys(stored("run_keys"))] == KEYS
+    assert decode_footer(stored("run_foot_with_keys")) == build(KEYS)[1]
 
 
 def test_names_come_back() -> None:
@@ -103,6 +117,8 @@ def test_damaged_blocks_are_refused(name: str) -> None:
         "run_messages": decode_messages,
         "run_tombs": decode_tombstones,
         "run_foot": decode_footer,
+        "run_keys": decode_keys,
+        "run_foot_with_keys": decode_footer,
     }[name]
     damaged = [b"", stored[:7], stored[:-1], stored + b"\0", BLOCKS["run_tombs"]()[:5] + b"\4"]
     damaged += [stored[:at] + bytes([stored[at] ^ 1]) + stored[at + 1 :] for at in (0, 4, 5, 20)]

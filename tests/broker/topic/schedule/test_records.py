@@ -12,6 +12,7 @@ from broker.topic.schedule.records import (
     Cancelled,
     Header,
     Moved,
+    Replacing,
     ScheduleRecord,
     Target,
     decode_schedule_record,
@@ -31,6 +32,8 @@ RECORDS: dict[str, ScheduleRecord] = {
     "batch": BatchScheduled(HEAD, BATCH),
     "cancelled": Cancelled(HEAD, (TARGET, TARGET._replace(mark=ScheduleMark(2**63 - 1, 2**40)))),
     "copied_batch": BatchScheduled(replace(HEAD, copied=Copied(Origin("east/1", 9, 2), 7)), BATCH),
+    "keyed_batch": BatchScheduled(HEAD, BATCH, Replacing(2**60 + 5, (TARGET,), (1,))),
+    "keyed_moved": Moved(HEAD, TARGET, BATCH, 2**60 + 5),
     "moved": Moved(HEAD, TARGET, BATCH),
 }
 

@@ -1,0 +1,48 @@
+"""Two sites keep the same message of a schedule key (N2)."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from broker.topic.replication import receiver
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
+from metadata.levels import LEVEL
+from tests.broker.topic.replication.clusters import TOPIC, clusters
+from tests.support.waiting import eventually
+
+
+async def test_sites_that_send_one_key_at_once_keep_the_same_message() -> None:
+    async with clusters("east", "west") as sites:
+        producers = [await one.client.create_producer(TOPIC) for one in sites]
+        await asyncio.gather(
+            *(
+                producer.send(text, {SCHEDULE_KEY_PROPERTY: "a"}, deliver_after=600)
+                for producer, text in zip(producers, (b"east", b"west"), strict=True)
+            )
+        )
+        for one in (*sites, *sites):
+            await one.drained()
+        east, west = [(await one.topic()).schedule for one in sites]
+        here, there = await east.keys.find("a"), await west.keys.find("a")
+        assert here and there and here.version == there.version
+        assert (east.count, west.count) == (1, 1)
+
+        await west.move(there.place, 1)
+        await eventually(lambda: not (east.unlogged or west.unlogged))
+        texts = [await one.texts() for one in sites]
+        assert texts in ([["east"]] * 2, [["west"]] * 2)
+
+
+async def test_a_peer_without_keys_drops_the_replaced_message(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(receiver, "SCHEDULE_KEYS", LEVEL + 1)
+    async with clusters("east", "west") as (east, west):
+        producer = await east.client.create_producer(TOPIC)
+        for text in (b"old", b"newer"):
+            await producer.send(text, {SCHEDULE_KEY_PROPERTY: "a"}, deliver_after=600)
+            await east.drained()
+        listed = await (await west.topic()).schedule.list()
+        assert [one.size_bytes for one in listed.messages] == [len(b"newer")]
