@@ -17,24 +17,24 @@ EXCESS_FACTOR: Final = 2
 class AdaptivePrefetch:
     """Fits one consumer's prefetch to the speed of its handler, and gives back the excess."""
 
-    def __init__(self, consumer: Consumer, *, concurrency: int, clock: Clock) -> None:
+    def __init__(self, consumer: Consumer, *, concurrency: int, batch: int, clock: Clock) -> None:
         self._consumer = consumer
         self._now_s = clock.monotonic_s
-        self._speed = HandlerSpeed(concurrency)
+        self._speed = HandlerSpeed(concurrency, batch)
         self._limit = -1
         self._is_at_maximum = False
         self._timer: asyncio.TimerHandle | None = None
         self._apply()
 
-    def call_began(self) -> None:
+    def run_began(self) -> None:
         self._speed.began(self._now_s())
         if not self._is_at_maximum:
             self._apply()
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL_S, self._check)
 
-    def call_ended(self) -> None:
-        self._speed.ended(self._now_s())
+    def run_ended(self, calls: int) -> None:
+        self._speed.ended(self._now_s(), calls)
         if not self._is_at_maximum:
             self._apply()
 

@@ -16,7 +16,8 @@ MIN_CALL_S: Final = 1e-6
 class HandlerSpeed:
     """It measures the time in the handler, so a listener that lacks messages is not slow."""
 
-    def __init__(self, concurrency: int) -> None:
+    def __init__(self, concurrency: int, batch: int = 1) -> None:
+        self._batch = batch
         self._concurrency = concurrency
         self.running = 0
         self._ended = 0
@@ -28,7 +29,8 @@ class HandlerSpeed:
     @property
     def wanted(self) -> int:
         """The number of messages to prefetch. With slow calls, it is those that can begin now."""
-        return min(max(self._ahead, self._concurrency - self.running), SHARED_QUEUE_SIZE)
+        calls = max(self._ahead, self._concurrency - self.running)
+        return min(calls * self._batch, SHARED_QUEUE_SIZE)
 
     @property
     def is_at_maximum(self) -> bool:
@@ -39,9 +41,9 @@ class HandlerSpeed:
         self.running += 1
         self._busy_s -= now_s
 
-    def ended(self, now_s: float) -> None:
+    def ended(self, now_s: float, calls: int = 1) -> None:
         self.running -= 1
-        self._ended += 1
+        self._ended += calls
         self._busy_s += now_s
         if self._ended >= self._ahead < SHARED_QUEUE_SIZE:
             self.estimate(now_s)

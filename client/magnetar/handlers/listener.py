@@ -7,14 +7,17 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
-from contextvars import Context, ContextVar, copy_context
-from dataclasses import dataclass
+from contextvars import Context, copy_context
 from typing import Any
 
 from magnetar.concurrency.shielded import shield
 from magnetar.errors import EndOfTopic, MagnetarError
 from magnetar.handlers.adaptive_prefetch import AdaptivePrefetch
+from magnetar.handlers.durations import Durations
+from magnetar.handlers.failures import Failure, failure_of
 from magnetar.handlers.key_queues import KeyQueues, PartitionQueues
+from magnetar.handlers.runs import CALL, RUN_S, UNFINISHED, Run, ThreadHandler, in_context
+from magnetar.handlers.time_limit import TimeLimit
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import key_of
@@ -36,23 +39,12 @@ GENERATOR_ERROR = (
 Handler = Callable[[Message], Coroutine[Any, Any, object]]
 Subscribe = Callable[[], Awaitable[Consumer]]
 
+_NOT_SETTLED = "%s: a handled message may be redelivered: %s"
 _log = logging.getLogger(__name__)
-_CALL: ContextVar[asyncio.Task[Any] | None] = ContextVar("magnetar handler call", default=None)
-"""The task of the current handler call. Tasks and threads that the handler starts inherit it."""
 
 
 class HandlerInterrupted(Exception):
     """Replaces a handler's exception that would break the event loop, such as SystemExit."""
-
-
-@dataclass(slots=True)
-class _Call:
-    """One call of a handler, together with the message that is being handled."""
-
-    message: Message
-    started: bool = True
-    interrupted: bool = False
-    """Whether the call was cancelled because the listener is stopping."""
 
 
 class Listener:
@@ -67,7 +59,8 @@ class Listener:
         holds_all: Whether the other later messages of its partition wait too.
         stop_timeout_s: How long running handlers may take to finish when the listener stops.
         max_deliveries: The limit of the listener's dead-letter policy, for the log, or 0.
-        speed_clock: If given, the listener prefetches only what it will handle soon by this clock.
+        time_limit: The time that a call may take, or None for no limit.
+        adapts_prefetch: Whether the listener prefetches only what it will handle soon.
         expiry_clock: If given, messages that have expired by this clock go back to the broker.
     """
 
@@ -82,32 +75,41 @@ class Listener:
         holds_keys: bool,
         holds_all: bool,
         stop_timeout_s: float,
+        clock: Clock,
         max_deliveries: int = 0,
-        speed_clock: Clock | None = None,
+        time_limit: TimeLimit | None = None,
+        adapts_prefetch: bool = False,
         expiry_clock: Clock | None = None,
     ) -> None:
         self.name = name
         self._open_consumer = subscribe
         self._max_deliveries = max_deliveries
-        self._speed_clock = speed_clock
+        self._now_s = clock.monotonic_s
+        self._speed_clock = clock if adapts_prefetch else None
+        self._time_limit = time_limit
+        self._batch: int | None = None
+        """The most messages of one call, if the handler takes a list."""
         self._prefetch: AdaptivePrefetch | None = None
-        self._handler = handler
+        self._handler: Callable[[Any], Coroutine[Any, Any, object]] = handler
         self._concurrency = concurrency
         self._holds_keys = holds_keys
         self._stop_timeout_s = stop_timeout_s
         ordered_by_key = keeps_order and concurrency > 1
         queues = PartitionQueues if holds_all and ordered_by_key else KeyQueues
-        self._queues = queues(_key_of if ordered_by_key else _no_key)
+        self._queues = queues(key_of_message if ordered_by_key else _no_key)
         self._max_waiting = concurrency * WAITING_A_HANDLER if ordered_by_key else 0
+        self._offers_to_thread = isinstance(handler, ThreadHandler) and not ordered_by_key
         self._expiry_clock = expiry_clock
         self._context = Context()
-        self._running: dict[asyncio.Task[None], _Call] = {}
+        self._running: dict[asyncio.Task[None], Run] = {}
+        self._unstarted_runs = 0
+        self._is_in_receive = False
         self._capacity_freed = asyncio.Event()
         self._consumer: Consumer | None = None
         self._fetching: asyncio.Task[None] | None = None
         self._stopping: asyncio.Task[None] | None = None
         self._last_acknowledgement: Awaitable[None] | None = None
-        self._failures: list[tuple[Message, str]] = []
+        self._failures: list[tuple[Message, Failure]] = []
         """The messages whose handler failed while the listener was stopping, each with the
         reason.
         """
@@ -116,6 +118,7 @@ class Listener:
         self.handled = 0
         """Number of messages whose handler succeeded."""
         self.failed = 0
+        self.durations = Durations()
 
     @property
     def consumer(self) -> Consumer | None:
@@ -135,7 +138,10 @@ class Listener:
     @property
     def is_calling(self) -> bool:
         """Whether the caller runs inside one of this listener's handler calls."""
-        return _CALL.get() in self._running
+        if (call := CALL.get()) is None:
+            return False
+        run, number = call
+        return run.task in self._running and run.calls == number
 
     async def start(self) -> None:
         """Subscribe and start handling messages. Errors of `subscribe` propagate."""
@@ -151,7 +157,10 @@ class Listener:
         consumer = await self._open_consumer()
         if self._speed_clock is not None:
             self._prefetch = AdaptivePrefetch(
-                consumer, concurrency=self._concurrency, clock=self._speed_clock
+                consumer,
+                concurrency=self._concurrency,
+                batch=self._batch or 1,
+                clock=self._speed_clock,
             )
         return consumer
 
@@ -175,6 +184,11 @@ class Listener:
     def running_calls(self) -> int:
         return len(self._running)
 
+    @property
+    def stuck_calls(self) -> int:
+        """The number of calls that have exceeded their time limit, and cannot be cancelled."""
+        return sum(run.is_stuck for run in self._running.values())
+
     def raise_if_failed(self) -> None:
         """Raise the error that has ended the listener, if any."""
         if (fetching := self._fetching) and fetching.done() and not fetching.cancelled():
@@ -193,6 +207,7 @@ class Listener:
     def begin_stop(self) -> None:
         """Begin to stop the listener, and return without waiting. No new handler calls start."""
         if self._consumer is not None and self._fetching is not None and self._stopping is None:
+            self._consumer._offer.withdraw()
             self._stopping = asyncio.get_running_loop().create_task(self._stop(self._fetching))
             self._stopping.add_done_callback(self._log_error)
 
@@ -221,8 +236,8 @@ class Listener:
             self._prefetch.stop()
         if self._running:
             await asyncio.wait(self._running, timeout=self._stop_timeout_s)
-        for task, call in self._running.items():
-            call.interrupted = True
+        for task, run in self._running.items():
+            run.is_interrupted = True
             task.cancel()
         if self._running:
             await asyncio.wait(self._running, timeout=CANCEL_TIMEOUT_S)
@@ -232,13 +247,15 @@ class Listener:
                 len(self._running),
                 self.name,
             )
-            self._interrupted += [call.message for call in self._running.values()]
+            for run in self._running.values():
+                run.stop_watching()
+                self._interrupted += run.messages
             self._running = {}
         # Acknowledge first, or the messages given back could be redelivered here.
         await self._finish_acknowledging()
         for message, failure in self._failures:
             with suppress(MagnetarError):
-                consumer.negative_acknowledge(message, reason=failure)
+                failure.report(consumer, message)
         with suppress(MagnetarError):
             consumer.give_back([*self._interrupted, *self._queues.drain()])
         self._failures, self._interrupted = [], []
@@ -265,103 +282,206 @@ class Listener:
                 self._capacity_freed.clear()
                 await self._capacity_freed.wait()
                 continue
-            failed = self.failed
+            consumer._offer.withdraw()
+            self._is_in_receive = True
             try:
-                messages = await consumer.receive_many(capacity)
+                await self._receive(consumer, capacity)
             except EndOfTopic:
                 if not self._running:
                     return
                 # A message whose handler fails now is redelivered.
                 await asyncio.wait(self._running, return_when=asyncio.FIRST_COMPLETED)
-                continue
             except MagnetarError as error:
                 if consumer.closed:
                     raise
                 # A damaged entry, or one failed topic of several. It is raised only once.
                 _log.error("%s: skipped a message or topic: %s", self.name, error)
-                continue
-            if self.failed != failed and self._holds_keys and messages[0].entry.suspects:
-                # A suspect leaves the consumer's queue a round trip before it arrives here.
-                consumer.give_back(messages)
-                continue
-            for message in messages:
-                self._queues.add(message)
-            self._begin()
+            finally:
+                self._is_in_receive = False
+
+    async def _receive(self, consumer: Consumer, capacity: int) -> None:
+        failed = self.failed
+        messages = await consumer.receive_many(capacity)
+        if self.failed != failed and self._holds_keys and messages[0].entry.suspects:
+            # A suspect leaves the consumer's queue a round trip before it arrives here.
+            consumer.give_back(messages)
+            return
+        for message in messages:
+            self._queues.add(message)
+        self._begin()
 
     def _log_error(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.error("%s ended: %s", self.name, error)
 
     def _begin(self) -> None:
-        loop = asyncio.get_running_loop()
         while (
-            not self._is_ending
-            and len(self._running) < self._concurrency
-            and (message := self._queues.next()) is not None
+            len(self._running) < self._concurrency
+            and not self._is_ending
+            and (run := self._next_run()) is not None
         ):
-            # Each handler call gets its own context variables.
-            call, context = _Call(message), self._context.copy()
-            task = loop.create_task(
-                self._handle(call), name=f"handler of {self.name}", context=context
+            run.task = asyncio.get_running_loop().create_task(
+                self._run(run), name=f"handler of {self.name}", context=self._context.copy()
             )
-            self._running[task] = call
-            task.add_done_callback(self._done, context=context)
+            self._running[run.task] = run
+            self._unstarted_runs += 1
+            run.task.add_done_callback(self._done, context=self._context.copy())
             if self._prefetch is not None:
-                self._prefetch.call_began()
+                self._prefetch.run_began()
 
-    async def _handle(self, call: _Call) -> None:
+    def _next_run(self) -> Run | None:
+        message = self._queues.next()
+        return None if message is None else Run(message, self._context, self._now_s)
+
+    async def _run(self, run: Run) -> None:
+        """Make the calls of a run. `_done` settles the last one, unless `run.is_settled`."""
         assert self._consumer is not None
-        _CALL.set(asyncio.current_task())
-        clock = self._expiry_clock
-        expired = clock is not None and _expired_here(call.message, clock.wall_ms())
-        message = None if expired else self._consumer._start_handling(call.message)
-        if message is None:
-            call.started = False
-        else:
-            call.message = message
-            result = await self._handler(message)
-            if result is None:
+        self._unstarted_runs -= 1
+        run.start()
+        if self._time_limit is not None:
+            self._time_limit.watch(run, self.name)
+        # An offer must not outlast a wait, or the taken messages would still count as prefetched.
+        on_wait = None if self._offers_to_thread else self._consumer._offer.withdraw
+        while True:
+            run.work = self._call(run)
+            await in_context(run.context, run.work, on_wait)
+            now_s = self._now_s()
+            if (
+                now_s >= run.ends_s
+                or self._unstarted_runs  # they have earlier messages
+                or self._batch
+                or run.is_skipped
+                or run.is_interrupted
+                or run.task.cancelling()
+                or self._is_ending
+            ):
                 return
-            while inspect.iscoroutine(result):  # a decorator did not await it
-                result = await result
-            if inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise TypeError(GENERATOR_ERROR)
+            run.context.run(self._try_to_settle, run, None)
+            message = self._queues.next() if self._max_waiting else self._take_offered()
+            if message is None:
+                run.is_settled = True
+                return
+            run.begin(message, now_s)
+            if self._max_waiting:
+                self._capacity_freed.set()
+                self._begin()
+
+    async def _call(self, run: Run) -> object:
+        """Call the handler, and return its result."""
+        if (argument := self._argument(run)) is None:
+            run.is_skipped = True
+            return None
+        run.is_in_call = True
+        try:
+            if self._offers_to_thread:
+                result = await self._call_in_thread(run, argument)
+            else:
+                result = await self._handler(argument)
+            while isinstance(result, UNFINISHED):
+                if not inspect.iscoroutine(result):
+                    raise TypeError(GENERATOR_ERROR)
+                result = await result  # a decorator did not await it
+            return result
+        finally:
+            run.is_in_call = run.is_stuck = False
+            self.durations.add(self._now_s() - run.began_s)
+
+    def _argument(self, run: Run) -> object:
+        """Return what to pass to the handler, or None if the message goes back to the broker."""
+        assert self._consumer is not None
+        clock = self._expiry_clock
+        if clock is not None and _expired_here(run.message, clock.wall_ms()):
+            return None
+        if (message := self._consumer._start_handling(run.message)) is not None:
+            run.message = message
+        return message
+
+    # Going on without the receive loop; see `runs`.
+
+    def _make_offer(self) -> None:
+        assert self._consumer is not None
+        offer = self._consumer._offer
+        if not (offer.messages or self._is_in_receive or self._queues.count or self._is_ending):
+            offer.withdraw()
+            self._consumer._make_offer()
+
+    def _take_offered(self) -> Message | None:
+        assert self._consumer is not None
+        if not (offered := self._consumer._offer.messages):
+            self._make_offer()
+        try:
+            return offered.popleft()
+        except IndexError:
+            return None
+
+    async def _call_in_thread(self, run: Run, argument: object) -> object:
+        """Make a call whose thread goes on by itself. Return the result of its last call."""
+        assert self._consumer is not None
+        if not self._unstarted_runs:
+            self._make_offer()
+        run.open_offer(self._consumer._offer.messages, self._needs_no_wait)
+        # If a call turns out to be slow, the acknowledgements of the earlier ones must not wait.
+        timer = asyncio.get_running_loop().call_later(RUN_S, self._close_offer, run)
+        try:
+            return await self._handler(argument)
+        finally:
+            timer.cancel()
+            self._close_offer(run)
+
+    def _close_offer(self, run: Run) -> None:
+        assert self._consumer is not None
+        handled = run.close_offer()
+        self._consumer._offer.withdraw()
+        for message, result, duration_s in handled:
+            self.durations.add(duration_s)
+            self._on_handled_in_thread(message, result)
+
+    def _needs_no_wait(self, result: Any) -> bool:
+        """Return whether `_on_handled_in_thread` can finish a call. Its thread asks this."""
+        return not isinstance(result, UNFINISHED)
+
+    def _on_handled_in_thread(self, message: Message, result: Any) -> None:
+        assert self._consumer is not None
+        try:
+            self._acknowledge(self._consumer, message)
+        except MagnetarError as error:
+            _log.warning(_NOT_SETTLED, self.name, error)
+
+    # Settling.
 
     def _done(self, task: asyncio.Task[None]) -> None:
-        call = self._running.pop(task, None)
-        if call is None:
+        run = self._running.pop(task, None)
+        if run is None:
             _log.warning("%s: a cancelled handler ended late", self.name)
             return
+        assert self._consumer is not None
+        self._consumer._offer.withdraw()
+        if run.work is None:
+            self._unstarted_runs -= 1
+        run.stop_watching()
         if self._prefetch is not None:
-            self._prefetch.call_ended()
-        if task.cancelled() and call.interrupted:
-            self._interrupted.append(call.message)
-            return
-        if task.cancelled():
-            failure: str | None = "the handler was cancelled"
-            _log.warning("%s: the handler of %s was cancelled", self.name, call.message.message_id)
-        elif (error := task.exception()) is not None:
-            failure = failure_text(error)
-            _log.warning(
-                "%s: the handler of %s failed in %s",
-                self.name,
-                call.message.message_id,
-                _attempt_text(call.message.redelivery_count + 1, self._max_deliveries),
-                exc_info=error,
-            )
-        else:
-            failure = None
-        try:
-            self._settle(call, failure)
-        except MagnetarError as error:
-            _log.warning("%s: a handled message may be redelivered: %s", self.name, error)
+            self._prefetch.run_ended(run.calls)
+        if not run.is_settled:
+            run.context.run(self._end_last_call, run)
         self._capacity_freed.set()
         self._begin()
 
-    def _settle(self, call: _Call, failure: str | None) -> None:
+    def _end_last_call(self, run: Run) -> None:
+        if run.task.cancelled() and run.is_interrupted and run.timed_out_after_s is None:
+            self._interrupted += run.messages
+        else:
+            self._try_to_settle(run, failure_of(run, self.name, self._max_deliveries))
+
+    def _try_to_settle(self, run: Run, failure: Failure | None) -> None:
+        try:
+            self._settle(run, failure)
+        except MagnetarError as error:
+            _log.warning(_NOT_SETTLED, self.name, error)
+
+    def _settle(self, run: Run, failure: Failure | None) -> None:
         assert self._consumer is not None
-        message = call.message
-        if not call.started:
+        message = run.message
+        if run.is_skipped:
             self._queues.handled(message)
             self._consumer.give_back([message])
             return
@@ -378,32 +498,12 @@ class Listener:
             waiting = self._queues.failed(message)
         else:
             self._queues.handled(message)
-        self._consumer.negative_acknowledge(message, reason=failure)
+        failure.report(self._consumer, message)
         self._consumer.give_back(waiting)
 
     def _acknowledge(self, consumer: Consumer, message: Message) -> None:
         self.handled += 1
         self._last_acknowledgement = consumer.acknowledge(message)
-
-
-def _attempt_text(attempt: int, max_deliveries: int) -> str:
-    if attempt > max_deliveries:  # there is no limit, or a policy has raised it
-        return f"attempt {attempt}"
-    if attempt < max_deliveries:
-        return f"attempt {attempt} of {max_deliveries}"
-    return (
-        f"attempt {attempt} of {max_deliveries}; the message becomes a dead letter, unless the"
-        " policy dead_letter_policies allows more"
-    )
-
-
-def failure_text(error: BaseException) -> str:
-    """Format an exception as `TypeName: text`, replacing characters that UTF-8 cannot encode."""
-    try:
-        text = str(error)
-    except Exception:
-        text = "(its text cannot be shown)"
-    return f"{type(error).__name__}: {text}".encode(errors="replace").decode()
 
 
 def _expired_here(message: Message, now_ms: int) -> bool:
@@ -423,7 +523,7 @@ def _expired_here(message: Message, now_ms: int) -> bool:
     return now_ms >= end_ms
 
 
-def _key_of(message: Message) -> str | None:
+def key_of_message(message: Message) -> str | None:
     return key_of(message.entry.view, message.index)
 
 

@@ -11,6 +11,7 @@ from typing import Any
 from magnetar.enums import ConsumerType
 from magnetar.errors import InvalidArgument
 from magnetar.handlers.listener import Handler, Listener
+from magnetar.handlers.time_limit import TimeLimit
 from magnetar.many_topics.topic_choice import Topics
 from magnetar.receiving.consumer_options import NEXT_IS_FOR_HANDLER, SHARED_TYPES
 from magnetar.receiving.consuming import Consumer
@@ -43,6 +44,7 @@ class Listeners:
         concurrency: int,
         stop_timeout_s: float,
         options: dict[str, Any],
+        timeout_s: float | None = None,
         expiry_clock: Clock | None = None,
         kind: Callable[..., Listener] = Listener,
     ) -> Listener:
@@ -88,7 +90,9 @@ class Listeners:
             holds_all=holds_keys and consumer_type not in SHARED_TYPES,
             stop_timeout_s=stop_timeout_s,
             max_deliveries=getattr(options.get("dead_letter_policy"), "max_deliveries", 0),
-            speed_clock=self._clock if adapts_prefetch else None,
+            clock=self._clock,
+            time_limit=_time_limit(timeout_s, options.get("unacked_messages_timeout_ms")),
+            adapts_prefetch=adapts_prefetch,
             expiry_clock=expiry_clock,
         )
         self._bound.append(listener)
@@ -188,6 +192,15 @@ class Listeners:
             return
         async with self._changing:
             await _stop_all(self._bound)
+
+
+def _time_limit(timeout_s: float | None, unacked_timeout_ms: object) -> TimeLimit | None:
+    """A call that outlasts its acknowledgement timeout is not cancelled, but counts as stuck."""
+    if timeout_s is not None:
+        return TimeLimit(timeout_s, cancels=True)
+    if isinstance(unacked_timeout_ms, int | float) and unacked_timeout_ms > 0:
+        return TimeLimit(unacked_timeout_ms / 1000, cancels=False)
+    return None
 
 
 async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:

@@ -17,8 +17,9 @@ from magnetar.errors import (
     OperationTimeout,
     TopicNotFound,
 )
+from magnetar.handlers.failures import failure_text
 from magnetar.handlers.inbox import CORRELATION_ID, REPLY_ERROR, REPLY_TO, Inbox
-from magnetar.handlers.listener import Handler, failure_text
+from magnetar.handlers.listener import Handler
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.redelivery_backoff import Delay, delay_ms_of

@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine, Iterator
+import threading
+from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from contextvars import copy_context
-from typing import Any
+from typing import Any, Final
 
 from magnetar.handlers.listener import HandlerInterrupted
-from magnetar.message import Message
+from magnetar.handlers.runs import CALL, Run, ThreadHandler, in_context
 
-Asynchronous = Callable[[Message], Coroutine[Any, Any, Any]]
+Asynchronous = Callable[[Any], Coroutine[Any, Any, Any]]
+
+_INTERRUPTS: Final = (SystemExit, KeyboardInterrupt, StopIteration)
+"""The first two would stop the event loop, and StopIteration cannot be set on a future."""
 
 
 class HandlerThreads:
@@ -26,13 +29,13 @@ class HandlerThreads:
         self._concurrency = max(concurrency, 1)
         self._executor: ThreadPoolExecutor | None = None
 
-    async def run(self, call: Callable[[Message], object], message: Message) -> object:
+    async def run(self, call: Callable[..., object], *arguments: object) -> object:
         """Call a handler in a thread. A cancellation does not stop the thread."""
         if self._executor is None:
             self._executor = ThreadPoolExecutor(self._concurrency, "magnetar handler")
         try:
             return await asyncio.get_running_loop().run_in_executor(
-                self._executor, copy_context().run, call, message
+                self._executor, copy_context().run, call, *arguments
             )
         except asyncio.CancelledError:
             # The thread continues. Later calls would time out while they wait for it.
@@ -46,41 +49,50 @@ class HandlerThreads:
             executor.shutdown(wait=False)
 
 
-def in_thread(handler: Callable[[Message], object], threads: HandlerThreads) -> Asynchronous:
+class _InThread(ThreadHandler):
+    def __init__(self, handler: Callable[[Any], object], threads: HandlerThreads) -> None:
+        self._handler, self._threads = handler, threads
+
+    async def __call__(self, argument: Any) -> object:
+        call = CALL.get()
+        assert call is not None
+        run, number = call
+        result = await self._threads.run(self._work, run, argument)
+        if not inspect.iscoroutine(result):
+            return result
+        try:  # an `async def` behind a plain decorator
+            return await (result if run.calls == number else in_context(run.context, result))
+        except _INTERRUPTS as error:
+            raise HandlerInterrupted(repr(error)) from error
+
+    def _work(self, run: Run, argument: object) -> object:
+        """Return the result of the last call that this thread makes for the run."""
+        run.thread_id = threading.get_ident()
+        try:
+            result = self._handler(argument)
+            while run.advance_in_thread(result):
+                # A copy, because the event loop enters the original if it gives up on this thread.
+                result = run.context.copy().run(self._handler, run.message)
+            return result
+        except _INTERRUPTS as error:
+            raise HandlerInterrupted(repr(error)) from error
+        finally:
+            run.thread_id = None
+
+
+def in_thread(handler: Callable[[Any], object], threads: HandlerThreads) -> Asynchronous:
     """Return a handler that runs this function in a thread, with the caller's context variables."""
-
-    def call(message: Message) -> object:
-        with _as_failure():
-            return handler(message)
-
-    async def handle(message: Message) -> object:
-        result = await threads.run(call, message)
-        if inspect.iscoroutine(result):  # an `async def` behind a plain decorator
-            with _as_failure():
-                return await result
-        return result
-
-    return handle
+    return _InThread(handler, threads)
 
 
-def in_loop(handler: Asynchronous) -> Asynchronous:
-    """Return a handler that runs this coroutine function in the SDK's thread."""
+def in_loop(handler: Callable[[Any], object]) -> Asynchronous:
+    """Return a handler that runs this function in the SDK's thread, and awaits its result."""
 
-    async def handle(message: Message) -> object:
-        with _as_failure():
-            return await handler(message)
+    async def handle(argument: object) -> object:
+        try:
+            result = handler(argument)
+            return await result if inspect.isawaitable(result) else result
+        except _INTERRUPTS as error:
+            raise HandlerInterrupted(repr(error)) from error
 
     return handle
-
-
-@contextmanager
-def _as_failure() -> Iterator[None]:
-    """Convert exceptions that asyncio cannot handle to HandlerInterrupted.
-
-    SystemExit and KeyboardInterrupt would stop the event loop, and StopIteration cannot be set on a
-    future.
-    """
-    try:
-        yield
-    except (SystemExit, KeyboardInterrupt, StopIteration) as error:
-        raise HandlerInterrupted(repr(error)) from error

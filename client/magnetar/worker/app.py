@@ -96,13 +96,19 @@ class App:
         otherwise JSON. A plain function runs in a thread, and an `async def` in the event loop.
 
         A message is acknowledged when the handler returns, and retried if the handler raises or the
-        payload cannot be decoded. The subscription is `Shared` by default.
+        payload cannot be decoded. `Reject` makes it a dead letter at once, and `Retry` names the
+        delay. The subscription is `Shared` by default.
+
+        With `batch=500`, the handler takes a list of up to 500 values or messages, at most
+        `batch_wait_s` (0.1) after the first has arrived. A failed batch is retried message by
+        message. After `timeout_s`, an asynchronous call is cancelled and counts as failed. An
+        overdue call that cannot be cancelled fails the worker's health check until it ends.
 
         Args:
             topics: A topic name, a list of names, or a compiled pattern.
             subscription: The subscription's name.
-            **options: `concurrency`, `stop_timeout_s`, and options of `Client.subscribe`, such as
-                `redelivery_backoff`, `dead_letter_policy` or `schema`.
+            **options: `concurrency`, `batch`, `batch_wait_s`, `timeout_s`, `stop_timeout_s`, and
+                options of `Client.subscribe`, such as `dead_letter_policy` or `schema`.
 
         Returns:
             A decorator that registers the handler and returns it unchanged.
@@ -253,7 +259,7 @@ class App:
     def _binder[Function: Callable[..., object]](
         self, topics: Topics, subscription: str, options: HandlerOptions, outputs: Outputs | None
     ) -> Callable[[Function], Function]:
-        check_options(subscription, options)
+        check_options(subscription, options, has_output=outputs is not None)
         chosen = chosen_topics(topics, None)
         if outputs is not None:
             check_no_loop(chosen, outputs.topic)
@@ -270,7 +276,7 @@ class App:
                         f"{name_of(handler)} and {name_of(other.handler)} would each get only some"
                         f" messages of the subscription {subscription!r}; give each its own name"
                     )
-            signature = signature_of(handler, options.get("schema"))
+            signature = signature_of(handler, options.get("schema"), is_batch="batch" in options)
             results = outputs
             if outputs is not None and outputs.schema is None:
                 results = replace(outputs, schema=result_schema_of(handler))

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 from magnetar.client import Client
+from magnetar.handlers.batches import BATCH_WAIT_S, BatchListener
 from magnetar.handlers.handling import STOP_TIMEOUT_S
 from magnetar.handlers.listener import Handler, Listener
 from magnetar.handlers.listeners import is_asynchronous
@@ -20,7 +21,7 @@ from magnetar.sync.handlers import HandlerThreads, in_loop, in_thread
 from magnetar.worker.exactly_once import ExactlyOnceListener
 from magnetar.worker.function_listener import AtLeastOnceListener
 from magnetar.worker.options import HandlerOptions
-from magnetar.worker.outputs import Outputs, Publisher, with_keys
+from magnetar.worker.outputs import Encoded, Outputs, Publisher, with_keys
 from magnetar.worker.signatures import Signature
 
 
@@ -49,6 +50,8 @@ def listen(
     outputs = binding.outputs
     publisher = publisher.with_schema(outputs.schema if outputs else None)
     kind: Callable[..., Listener] = Listener
+    if (batch := options.pop("batch", None)) is not None:
+        kind = partial(BatchListener, batch=batch, wait_s=options.pop("batch_wait_s", BATCH_WAIT_S))
     if outputs is not None:
         kind = AtLeastOnceListener
         if outputs.transaction_timeout_s is not None:
@@ -57,46 +60,41 @@ def listen(
     return client._all_listeners().add(
         binding.topics,
         binding.subscription,
-        _handler(binding, publisher, threads),
+        _handler(binding, threads),
         consumer_type=options.pop("consumer_type"),
         concurrency=concurrency,
         stop_timeout_s=options.pop("stop_timeout_s", STOP_TIMEOUT_S),
+        timeout_s=options.pop("timeout_s", None),
         options=options,
         kind=kind,
     )
 
 
-def _handler(binding: Binding, publisher: Publisher, threads: HandlerThreads) -> Handler:
-    """Return the coroutine function that the listener calls for each message."""
-    function, outputs = binding.handler, binding.outputs
-    uses_loop = is_asynchronous(function) or inspect.isasyncgenfunction(function)
+def _handler(binding: Binding, threads: HandlerThreads) -> Handler:
+    """Return the coroutine function that the listener calls for each message or batch."""
+    function = binding.handler
+    if is_asynchronous(function) or inspect.isasyncgenfunction(function):
+        return in_loop(_caller(binding))
+    return in_thread(_caller(binding), threads)
 
-    def call(message: Message) -> object:
-        if outputs is not None and binding.signature.misses_tombstone(message):
-            return TOMBSTONE
-        return function(*binding.signature.arguments(message))
 
-    async def call_in_loop(message: Message) -> object:
-        result = call(message)
-        return await result if inspect.isawaitable(result) else result
-
+def _caller(binding: Binding) -> Callable[[Any], object]:
+    function, signature, outputs = binding.handler, binding.signature, binding.outputs
+    if "batch" in binding.options:
+        return lambda messages: function(signature.batch_argument(messages))
     if outputs is None:
-        return in_loop(call_in_loop) if uses_loop else in_thread(call, threads)
+        return lambda message: function(*signature.arguments(message))
 
     def collect(message: Message) -> object:
-        result = call(message)
+        if signature.misses_tombstone(message):
+            result: object = TOMBSTONE
+        else:
+            result = function(*signature.arguments(message))
         if inspect.isawaitable(result) or inspect.isasyncgen(result):
-            return outputs.collect_asynchronously(result)
-        return outputs.collect(result)
+            return collect_asynchronously(message, result)
+        return with_keys(message, outputs.collect(result))
 
-    async def collect_in_loop(message: Message) -> object:
-        return await outputs.collect_asynchronously(call(message))
+    async def collect_asynchronously(message: Message, result: object) -> list[Encoded]:
+        return with_keys(message, await outputs.collect_asynchronously(result))
 
-    run = in_loop(collect_in_loop) if uses_loop else in_thread(collect, threads)
-
-    async def prepare(message: Message) -> object:
-        results = with_keys(message, await run(message))
-        await publisher.prepare(results, outputs.topic)
-        return results
-
-    return prepare
+    return collect

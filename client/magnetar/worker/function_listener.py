@@ -18,16 +18,18 @@ from typing import Any, Final, NamedTuple
 from magnetar.client import Client
 from magnetar.concurrency.waiters import Waiters
 from magnetar.errors import MagnetarError, SubscriptionNotFound
+from magnetar.handlers.failures import Failure as CallFailure
+from magnetar.handlers.failures import failure_text
 from magnetar.handlers.listener import (
     ACKNOWLEDGE_TIMEOUT_S,
     Handler,
     Listener,
     Subscribe,
-    failure_text,
+    key_of_message,
 )
+from magnetar.handlers.runs import Run
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
-from magnetar.receiving.keyed_queue import key_of
 from magnetar.worker.outputs import Encoded, Failure, Publisher, is_to_blame, warn_of_retry
 
 MAX_INPUTS: Final = 1_000
@@ -59,8 +61,7 @@ class FunctionListener(Listener, ABC):
         output: str,
         **options: Any,
     ) -> None:
-        super().__init__(name, subscribe, self._queue_results, **options)
-        self._function = handler
+        super().__init__(name, subscribe, handler, **options)
         self._client, self._publisher, self._output = client, publisher, output
         self._clock, self._backoff = client._connections.clock, client._connections.backoff()
         self._queue: deque[Handled] = deque()
@@ -73,6 +74,8 @@ class FunctionListener(Listener, ABC):
         self._error: Exception | None = None
         """Why no call begins until the listener has recovered."""
         self._changed = Waiters()
+        self._accepted_bytes = -1
+        """The size of the largest result that has passed the checks of the default output."""
 
     @abstractmethod
     async def _attempt(self) -> Failure | None:
@@ -144,15 +147,36 @@ class FunctionListener(Listener, ABC):
             await asyncio.gather(fetching, return_exceptions=True)
         return self._error
 
-    async def _queue_results(self, message: Message) -> None:
-        results: Any = await self._function(message)
-        while self._error is None and (
-            len(self._queue) >= MAX_INPUTS or self._queued_bytes >= MAX_BYTES
-        ):
+    async def _call(self, run: Run) -> None:
+        results: Any = await super()._call(run)
+        if run.is_skipped:
+            return
+        await self._publisher.prepare(results, self._output)
+        if self._offers_to_thread:
+            sizes = [_size_of(one) for one in results if one.topic == self._output]
+            self._accepted_bytes = max([self._accepted_bytes, *sizes])
+        while self._error is None and self._is_full:
             await self._changed.wait()
-        if asyncio.current_task() not in self._running:
-            return  # it has outlived its cancellation, and its message was given back
-        size_bytes = sum(len(one.payload) + one.options.size_bytes for one in results)
+        if run.task in self._running:  # or it has outlived its cancellation, and was given back
+            self._enqueue(run.message, results)
+
+    def _needs_no_wait(self, result: Any) -> bool:
+        return (
+            super()._needs_no_wait(result)
+            and self._error is None
+            and not self._is_full
+            and all(x.topic == self._output and _size_of(x) <= self._accepted_bytes for x in result)
+        )
+
+    def _on_handled_in_thread(self, message: Message, result: Any) -> None:
+        self._enqueue(message, result)
+
+    @property
+    def _is_full(self) -> bool:
+        return len(self._queue) >= MAX_INPUTS or self._queued_bytes >= MAX_BYTES
+
+    def _enqueue(self, message: Message, results: list[Encoded]) -> None:
+        size_bytes = sum(map(_size_of, results))
         self._queue.append(Handled(message, results, size_bytes))
         self._queued_bytes += size_bytes
         if self._storing is None and self._error is None:
@@ -189,7 +213,7 @@ class FunctionListener(Listener, ABC):
             if is_refused and is_alone:
                 message, error = taken.pop().message, failure[1]
                 self.failed += 1
-                self._failures.append((message, failure_text(error)))
+                self._failures.append((message, CallFailure(failure_text(error))))
                 self._on_refused(message, error)
                 return
             self._max_inputs = max(len(taken) // 2, 1)
@@ -208,7 +232,7 @@ class AtLeastOnceListener(FunctionListener):
 
     def __init__(self, *arguments: Any, holds_keys: bool, holds_all: bool, **options: Any) -> None:
         super().__init__(*arguments, holds_keys=holds_keys, holds_all=holds_all, **options)
-        self._line_of = _partition_of if holds_all else _key_of if holds_keys else None
+        self._line_of = _partition_of if holds_all else key_of_message if holds_keys else None
         """Names the inputs that must wait for each other after a failure."""
         self._held: set[str | None] = set()
 
@@ -252,8 +276,8 @@ class AtLeastOnceListener(FunctionListener):
         return consumer
 
 
-def _key_of(message: Message) -> str | None:
-    return key_of(message.entry.view, message.index)
+def _size_of(result: Encoded) -> int:
+    return len(result.payload) + result.options.size_bytes
 
 
 def _partition_of(message: Message) -> str | None:

@@ -18,6 +18,7 @@ from magnetar.worker.outputs import Output
 
 _NONE = inspect.Parameter.empty
 _POSITIONAL = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
+_LISTS = (list, abc.Sequence, abc.Collection, abc.Iterable)
 _SOURCES = (abc.Iterator, abc.Generator, abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
 
 
@@ -34,6 +35,10 @@ class Signature:
         value = (message.value,) if self.takes_value else ()
         return (*value, message) if self.takes_message else value
 
+    def batch_argument(self, messages: list[Message]) -> list[Any]:
+        """Return the argument of a handler of batches. Raises InvalidPayload."""
+        return [one.value for one in messages] if self.takes_value else messages
+
     def misses_tombstone(self, message: Message) -> bool:
         """Return whether the message is a tombstone that the handler's arguments cannot express."""
         if not (self.takes_value and message.is_tombstone) or message.partition_key is None:
@@ -49,7 +54,9 @@ def name_of(handler: Callable[..., object]) -> str:
     return getattr(handler, "__name__", type(handler).__name__)
 
 
-def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signature:
+def signature_of(
+    handler: Callable[..., object], schema: Schema | None, *, is_batch: bool = False
+) -> Signature:
     """Inspect a handler. A given schema replaces that of the annotation. Raises InvalidArgument."""
     check_schema(schema)
     parameters = list(_inspected(handler).parameters.values())
@@ -60,6 +67,8 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
     if len(required) not in (1, 2) or any(one.kind not in _POSITIONAL for one in required):
         raise _wrong_parameters(handler)
     first, *others = (_annotation(handler, one) for one in required)
+    if is_batch:
+        first = _item_of_batch(handler, first, others)
     if not all(map(_is_message, others)) or (others and first is not _NONE and _is_message(first)):
         raise _wrong_parameters(handler)
     takes_value = bool(others) or not _is_message(first)
@@ -70,6 +79,20 @@ def signature_of(handler: Callable[..., object], schema: Schema | None) -> Signa
         schema._is_checked = False
     takes_message = bool(others) or not takes_value or _has_optional_message(handler, parameters)
     return Signature(schema, takes_value, takes_message)
+
+
+def _item_of_batch(handler: Callable[..., object], annotation: Any, others: list[Any]) -> Any:
+    if get_origin(annotation) is Annotated:
+        annotation = get_args(annotation)[0]
+    if others or (get_origin(annotation) or annotation) not in (_NONE, *_LISTS):
+        raise InvalidArgument(
+            f"cannot pass a batch to {name_of(handler)}{_inspected(handler)}; give it one"
+            " parameter, such as `orders: list[Order]` or `messages: list[Message[Order]]`"
+        )
+    item = next(iter(get_args(annotation)), _NONE)
+    if isinstance(item, str | ForwardRef):
+        return _annotation(handler, inspect.Parameter("batch", _POSITIONAL[0], annotation=item))
+    return item
 
 
 class _AnnotatedResult(Schema):
