@@ -7,7 +7,7 @@ root=$(mktemp -d)
 trap 'rm -rf "$root"' EXIT
 
 mmdebstrap --quiet --variant=extract --include=prometheus --aptopt='Acquire::Languages "none"' \
-    bookworm "$root" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}"
+    trixie "$root" "${DEBIAN_MIRROR:-http://deb.debian.org/debian}"
 install --directory --owner=65534 --group=65534 "$root/prometheus"
 tar --directory "$root" --create --one-file-system . | docker import \
     --change 'USER 65534:65534' --change 'ENTRYPOINT ["/usr/bin/prometheus"]' \

@@ -35,7 +35,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
       target: magnetar
-      args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
+      args: { BASE: "${MAGNETAR_BASE_IMAGE:-python:3.14-slim-trixie}" }
     entrypoint: [create-secrets, /secrets, /data]
     volumes: ["secrets:/secrets", "monitoring-secrets:/data"]
 
@@ -46,7 +46,7 @@ services:
       context: ..
       dockerfile: deploy/Dockerfile
       target: zookeeper
-      args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
+      args: { BASE: "${MAGNETAR_BASE_IMAGE:-python:3.14-slim-trixie}" }
     environment:
       ZOOKEEPER_HOST: zookeeper
       ZOOKEEPER_SERVERS: zookeeper zookeeper-2 zookeeper-3

@@ -5,7 +5,7 @@
 x-build: &build
   context: ..
   dockerfile: deploy/Dockerfile
-  args: { BASE: "${MAGNETAR_BASE_IMAGE:-debian:bookworm-slim}" }
+  args: { BASE: "${MAGNETAR_BASE_IMAGE:-python:3.14-slim-trixie}" }
 
 x-confined: &confined
   image: magnetar:${MAGNETAR_TAG:-latest}

@@ -19,7 +19,7 @@ from tests.deploy.compose_file import DEPLOY
 from tests.support.waiting import eventually_blocking
 
 LIMIT_S: Final = 600.0
-BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-debian:bookworm"
+BASE_IMAGE: Final = os.environ.get("MAGNETAR_BASE_IMAGE") or "magnetar-python:3.14-trixie"
 COMPOSE_COMMAND: Final = (
     ["docker-compose"] if shutil.which("docker-compose") else ["docker", "compose"]
 )

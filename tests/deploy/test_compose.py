@@ -208,6 +208,7 @@ def released_compose_file(folder: Path, release: str = RELEASE) -> Path:
     script, compose = folder / "deploy/build-images.sh", folder / "deploy/docker-compose.yml"
     for file in (script, *folder.glob("deploy/*.yml")):
         text = file.read_text().replace("${MAGNETAR_TAG:-latest}", "latest")
+        text = text.replace("MAGNETAR_BASE_IMAGE", "RELEASE_BASE_IMAGE")  # it needs Debian 12
         file.write_text(text.replace(":latest", f":{release}"))
     require_image(f"magnetar:{release}", script)
     return compose

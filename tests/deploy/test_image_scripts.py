@@ -118,8 +118,8 @@ def test_building_the_images_needs_only_docker(tmp_path):
     done = run(tmp_path, DEPLOY / "build-images.sh")
 
     assert re.findall(r"^build .*BASE=(\S+) .*--tag (\S+)", done.stdout, re.MULTILINE) == [
-        ("debian:bookworm-slim", "magnetar:latest"),
-        ("debian:bookworm-slim", "magnetar-zookeeper:latest"),
+        ("python:3.14-slim-trixie", "magnetar:latest"),
+        ("python:3.14-slim-trixie", "magnetar-zookeeper:latest"),
     ]
 
 

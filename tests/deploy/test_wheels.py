@@ -8,7 +8,7 @@ import pytest
 
 from tests.deploy.compose_file import DEPLOY
 
-GLIBC_MINOR = 36
+GLIBC_MINOR = 41
 """Of the base image."""
 
 
@@ -32,7 +32,7 @@ def test_every_library_of_the_image_resolves_as_an_arm64_wheel(tmp_path):
             f"--dest={tmp_path}",
             f"--find-links={tmp_path}",
             "--only-binary=:all:",
-            "--python-version=3.11",
+            "--python-version=3.14",
             *(f"--platform={name}_aarch64" for name in platforms),
             *project["dependencies"],
             *project["optional-dependencies"]["server"],
