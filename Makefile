@@ -76,7 +76,7 @@ test-extended: bytecode zookeeper .cache/axe.js ## Run the longer tests and furt
 	@$(python) -m pytest -n 5 $(by_file) --durations 15 -m "extended and not slow"
 
 TESTS ?= tests/client
-test-newest: ## Run the SDK's tests with the newest libraries, in .cache/newest (make test-newest PYTHON=/usr/bin/python3)
+test-newest: ## Run the SDK's tests with the newest libraries, in .cache/newest
 	@$(install) --newest
 	@.cache/newest/bin/python -m pip freeze --exclude-editable | { grep -vixFf constraints.txt || true; }
 	@.cache/newest/bin/python -m pytest -n 2 $(by_file) -m "not slow" $(TESTS)

@@ -254,7 +254,7 @@ def go_client() -> Path:
     folder.mkdir(parents=True, exist_ok=True)
     shutil.copy(Path(__file__).with_name("mqtt_devices.go"), folder)
     if not (folder / "go.sum").exists():
-        (folder / "go.mod").write_text("module devices\n")
+        (folder / "go.mod").write_text("module devices\n\ngo 1.27\n")
         run_tool(["go", "-C", str(folder), "get", PAHO_GO])
     run_tool(["go", "-C", str(folder), "build", "-buildvcs=false", "-o", "devices"])
     return folder / "devices"

@@ -26,7 +26,7 @@ jobs:
     timeout-minutes: 350
     env:
       PYTEST_ADDOPTS: --require-programs
-      MAGNETAR_BASE_IMAGE: debian:bookworm-slim
+      MAGNETAR_BASE_IMAGE: python:3.14-slim-trixie
     steps:
       - uses: actions/checkout@v6
         with:
@@ -59,15 +59,15 @@ jobs:
         with:
           system-packages: interop
           conda-program: micromamba
-      - name: Update Rust, which builds rabbitmqadmin
-        run: rustup update --no-self-update stable
+      - name: Install Rust, which builds rabbitmqadmin
+        run: rustup default 1.100
       - run: make test-interop 2>&1 | tee "$RUNNER_TEMP/output.log"
       - if: failure() || cancelled()
         uses: ./.github/actions/keep-logs
         with:
           name: interop
 
-  # Pulsar and Kafka need the runner's Java and Maven. The other two come from conda-forge.
+  # Pulsar and Kafka need Java and Maven. The other two come from conda-forge.
   differential:
     runs-on: ubuntu-24.04
     timeout-minutes: 90

@@ -16,10 +16,6 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]
     env:
       PYTEST_ADDOPTS: --require-programs
     steps:
@@ -29,7 +25,6 @@ jobs:
           persist-credentials: false
       - uses: ./.github/actions/set-up
         with:
-          python: ${{ matrix.python }}
           system-packages: test
           conda-program: actionlint
       - run: make test
@@ -38,14 +33,14 @@ jobs:
       - if: failure()
         uses: ./.github/actions/keep-logs
         with:
-          name: test-${{ matrix.python }}
+          name: test
 
   compose:
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     env:
       PYTEST_ADDOPTS: --require-programs
-      MAGNETAR_BASE_IMAGE: debian:bookworm-slim
+      MAGNETAR_BASE_IMAGE: python:3.14-slim-trixie
     steps:
       - uses: actions/checkout@v6
         with:

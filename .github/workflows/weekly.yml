@@ -19,20 +19,8 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
-      - run: make test-newest PYTHON=python3.14
-
-  # Debian 12 has Python 3.11.2, which the image uses.
-  oldest-python:
-    runs-on: ubuntu-24.04
-    container: debian:bookworm
-    timeout-minutes: 60
-    steps:
-      - run: apt-get update && apt-get install --yes git python3-venv make
-      - uses: actions/checkout@v6
-        with:
-          persist-credentials: false
-      - run: make test-newest PYTHON=/usr/bin/python3
+          python-version-file: .python-version
+      - run: make test-newest
 
   # Only the SDK runs on Python 3.15, so the tests and their broker use another Python.
   newest-python:

@@ -25,7 +25,6 @@ def release(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 def unpack(name: str, folder: Path) -> Path:
     with tarfile.open(HERE / f"{name}.tar.xz") as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(folder)
     return folder
 

@@ -22,7 +22,7 @@ def create_debian(root: Path) -> None:
     """Create a minimal Debian 12, which trusts the authorities that a package cache may need."""
     subprocess.run(
         [
-            "mmdebstrap", "--quiet", "--variant=minbase", "--include=ca-certificates",
+            "mmdebstrap", "--quiet", "--variant=minbase", "--include=ca-certificates,python3",
             "--skip=cleanup/apt/lists", "--dpkgopt=force-unsafe-io", "bookworm", root,
             os.environ.get("DEBIAN_MIRROR", "http://deb.debian.org/debian"),
         ],
@@ -33,6 +33,7 @@ def create_debian(root: Path) -> None:
         shutil.copytree(AUTHORITIES, root / AUTHORITIES.relative_to("/"), dirs_exist_ok=True)
     install(root, "update-ca-certificates; apt-get update")
     shutil.copy(Path(__file__).with_name("systemctl.py"), root / "usr/local/sbin/systemctl.py")
+    shutil.copy(shutil.which("micromamba"), root / "usr/local/bin")
 
 
 def install(root: Path, script: str) -> None:

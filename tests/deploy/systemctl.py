@@ -61,6 +61,9 @@ if __name__ == "__main__":
         case ["enable", "--now", *units]:
             for name in units:
                 start(name)
+        case ["stop", *units]:
+            for name in units:
+                stop(name)
         case ["restart", *units]:
             for name in units:
                 stop(name)

@@ -28,7 +28,7 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(2_400),
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
-    needs("mmdebstrap", "unshare", "nsenter", "ip", "ss"),
+    needs("mmdebstrap", "micromamba", "unshare", "nsenter", "ip", "ss"),
 ]
 
 __all__ = ["clone"]
@@ -89,6 +89,7 @@ def blocks(tree: Path, page: str, heading: str = "# ") -> list[str]:
 
 def install_by_guide(root: Path, repository: Path) -> None:
     create_debian(root)
+    install(root, blocks(REPOSITORY, "installing.md", "## Python")[0])
     shutil.copytree(repository, root / "srv/magnetar.git")
     shutil.copytree(repository / "deploy/systemd", root / "tmp/systemd")
     install(
@@ -162,7 +163,7 @@ def older_debian(tmp_path: Path, clone: Path) -> Path:
     subprocess.run(commit, shell=True, cwd=release, check=True)
     install_by_guide(root, release)
     shutil.copytree(clone, root / "srv/new.git")
-    install(root, f"/opt/magnetar/bin/pip wheel --use-pep517 -w /srv/wheels {LOCAL.format('new')}")
+    install(root, f"python3.14 -m pip wheel -w /srv/wheels {LOCAL.format('new')}")
     return root
 
 
@@ -174,7 +175,8 @@ def test_the_guides_cluster_of_0_6_is_closed_and_upgraded_while_a_client_runs(
     )
     login, *rounds, protect = blocks(REPOSITORY, "access_control.md", "## Close the metadata")[:5]
     offline = '--no-index --find-links /srv/wheels "magnetar[server]"'
-    upgrade = blocks(REPOSITORY, "upgrading.md")[0].replace(REQUIREMENT, offline)
+    upgrade = blocks(REPOSITORY, "installing.md", "## Python")[1]
+    upgrade += blocks(REPOSITORY, "upgrading.md")[0].replace(REQUIREMENT, offline)
     install(older_debian, "rm -f /etc/token.key; magnetar token create-key /etc/token.key")
     with servers_and_stranger(older_debian, tmp_path) as (servers, stranger):
         first, *others = servers

@@ -152,7 +152,6 @@ def test_packages_have_one_name_on_the_top_level(packages: Path) -> None:
 def test_the_source_package_builds_the_same_wheel(packages: Path, tmp_path: Path) -> None:
     (source,) = packages.glob("magnetar-*.tar.gz")
     with tarfile.open(source) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(tmp_path)
 
     subprocess.run(

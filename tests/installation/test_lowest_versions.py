@@ -23,15 +23,15 @@ PRINT_VERSIONS = "import grpc, google.protobuf as p; print(grpc.__version__, p._
 
 @pytest.mark.slow
 @pytest.mark.timeout(2400)
-@pytest.mark.skipif(sys.version_info >= (3, 12), reason="some old versions have no newer wheels")
 def test_the_tests_of_the_sdk_pass_with_the_lowest_versions(tmp_path) -> None:
     # These tests run brokers in their own process, so the brokers' gRPC packages must match.
     versions = LOWEST | dict.fromkeys(
         ["grpcio-health-checking", "grpcio-reflection"], LOWEST["grpcio"]
     )
     pins = [f"{name}=={version}" for name, version in versions.items()]
+    options = "--quiet", "--only-binary=:all:", f"--target={tmp_path}"
     subprocess.run(
-        [sys.executable, "-m", "pip", "install", "--quiet", f"--target={tmp_path}", *pins],
+        [sys.executable, "-m", "pip", "install", *options, *pins],
         check=True,
         timeout=INSTALLING_LIMIT_S,
     )

@@ -46,7 +46,7 @@ def test_the_client_works_alone(environment: Environment, packages: Path, url: s
     environment.run("python", "-c", ROUND_TRIPS, url)
     assert "jobs" in environment.run("magnetar", "admin", "topics", "list", "--url", url)
     error = environment.run("magnetar", "standalone", "--data", "data", fails=True)
-    assert "with Python 3.11 to 3.14" in error
+    assert "with Python 3.14" in error
 
 
 def test_pip_names_the_versions_that_servers_need(environment: Environment, packages: Path) -> None:
@@ -54,7 +54,7 @@ def test_pip_names_the_versions_that_servers_need(environment: Environment, pack
 
     error = environment.run("python", "-m", "pip", "install", wanted, fails=True, limit_s=600)
 
-    assert "install.the.servers.with.python.3.11.to.3.14" in error.splitlines()[-1]
+    assert "install.the.servers.with.python.3.14" in error.splitlines()[-1]
     assert environment.installed() == {"pip"}
 
 

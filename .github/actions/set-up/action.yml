@@ -1,9 +1,6 @@
 name: Set up
 description: Creates .venv, and installs the programs that tests need on a hosted Ubuntu runner.
 inputs:
-  python:
-    description: The version of Python.
-    default: "3.11"
   system-packages:
     description: The argument of scripts/system-packages, or `none` for a job that needs only Python.
     default: none
@@ -15,16 +12,23 @@ runs:
   steps:
     - uses: actions/setup-python@v6
       with:
-        python-version: ${{ inputs.python }}
+        python-version-file: .python-version
         cache: pip
         cache-dependency-path: constraints.txt
-    # Ubuntu's Go is too old for the clients that the tests build.
+    - uses: actions/setup-java@v5
+      with:
+        distribution: temurin
+        java-version: "25"
     - if: inputs.system-packages != 'none'
       uses: actions/setup-go@v6
       with:
-        go-version: stable
+        go-version: "1.27"
         cache: false
-    # The runner already has Java 17, Maven, Node, Chrome with chromedriver, Docker and Helm.
+    - if: inputs.system-packages != 'none'
+      uses: actions/setup-node@v6
+      with:
+        node-version: "26"
+    # The runner already has Maven, Chrome with chromedriver, Docker and Helm.
     # Ubuntu denies user namespaces by default. Chrome's sandbox and the tests' networks need them.
     - if: inputs.system-packages != 'none'
       shell: bash
@@ -42,6 +46,4 @@ runs:
           --override-channels --channel conda-forge "$PROGRAM"
         sudo ln --symbolic "$RUNNER_TEMP/conda/bin/$PROGRAM" /usr/local/bin/
     - shell: bash
-      env:
-        VERSION: ${{ inputs.python }}
-      run: make setup PYTHON="python$VERSION"
+      run: make setup

@@ -60,7 +60,7 @@ def require_libraries(*names: str) -> None:
     if sys.version_info >= (3, 15) and "rocksdict" in map(_name_in, missing):
         raise NotSupported(
             "the servers need rocksdict, which has no build for Python 3.15 or newer; install"
-            " magnetar[server] with Python 3.11 to 3.14"
+            " magnetar[server] with Python 3.14"
         )
     if missing:
         command = shlex.join([sys.executable, "-m", "pip", "install", *missing])

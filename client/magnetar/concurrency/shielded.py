@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 
 
 def shield[Result](work: Awaitable[Result]) -> asyncio.Future[Result]:
-    """Like `asyncio.shield`, which since Python 3.14 logs even errors that another caller gets."""
+    """Like `asyncio.shield`, which logs even errors that another caller gets."""
     inner = asyncio.ensure_future(work)
     if inner.done():
         return inner

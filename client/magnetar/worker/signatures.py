@@ -188,7 +188,7 @@ def _annotation(handler: Callable[..., object], parameter: inspect.Parameter) ->
     if not isinstance(annotation, str):
         return annotation
     function: Any = inspect.unwrap(handler)
-    # From Python 3.14 on, a `partial` counts as a routine.
+    # A `partial` counts as a routine.
     while isinstance(function, partial) or not inspect.isroutine(function):
         function = inspect.unwrap(getattr(function, "func", None) or function.__call__)
     names = getattr(function, "__globals__", {})

@@ -77,7 +77,7 @@ def download_all() -> None:
     if (BUILT / "complete").exists():
         return
     BUILT.mkdir(parents=True, exist_ok=True)
-    run_tool(["npm", "install", "--prefix", str(BUILT), "--ignore-scripts", "amqplib@2.4.4"])
+    run_tool(["npm", "install", "--prefix", str(BUILT), "--ignore-scripts", "amqplib@2.4.6"])
     pip = [sys.executable, "-m", "pip", "--quiet"]
     packages = ("aio-pika==10.2.1", "aiomisc-pytest==2.0.0", "shortuuid")
     run_tool([*pip, "install", "--upgrade", f"--target={PYTHON_PACKAGES}", *packages])

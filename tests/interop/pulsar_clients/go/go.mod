@@ -1,5 +1,5 @@
 module features
 
-go 1.24.0
+go 1.27
 
-require github.com/apache/pulsar-client-go v0.20.0
+require github.com/apache/pulsar-client-go v0.21.0

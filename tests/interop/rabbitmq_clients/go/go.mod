@@ -1,5 +1,5 @@
 module management
 
-go 1.24.0
+go 1.27
 
-require github.com/michaelklishin/rabbit-hole/v3 v3.5.0
+require github.com/michaelklishin/rabbit-hole/v3 v3.6.0
