@@ -7,47 +7,35 @@ from __future__ import annotations
 
 import asyncio
 
-from magnetar import Client, Message, Producer
+from magnetar import App, Message, Retry
+from magnetar.testing import wait_until_drained
 
-ORDERS = ("lamp", "table", "chair")
+app = App()
+paid: list[str] = []
+sent: list[str] = []
 
 
-class Shop:
-    """The handlers of both services, and a record of the orders that they have processed."""
+@app.function("new-orders", "paying", output="payments")
+async def pay(what: str, order: Message) -> str:
+    if order.redelivery_count == 0 and what == "table":
+        raise Retry(after=0.1, reason="the bank is not responding")
+    paid.append(what)
+    return what
 
-    def __init__(self, payments: Producer) -> None:
-        self.payments = payments
-        self.paid: list[str] = []
-        self.sent: list[str] = []
-        self.everything = asyncio.Event()
 
-    async def pay(self, order: Message) -> None:
-        what = order.data.decode()
-        if order.redelivery_count == 0 and what == "table":
-            raise RuntimeError("the bank is not responding")  # the order is redelivered
-        self.paid.append(what)
-        await self.payments.send(order.data)
-
-    async def send(self, payment: Message) -> None:
-        self.sent.append(payment.data.decode())
-        if len(self.sent) == len(ORDERS):
-            self.everything.set()
+@app.on("payments", "sending", concurrency=4)
+async def send(what: str) -> None:
+    sent.append(what)
 
 
 async def main() -> None:
-    async with Client() as client:
-        shop = Shop(await client.create_producer("payments"))
-        client.on("new-orders", "paying", redelivery_backoff=[0.1])(shop.pay)
-        client.on("payments", "sending", concurrency=4)(shop.send)
-        await client.start_listeners()
-
+    async with app.running() as client:
         orders = await client.create_producer("new-orders")
-        for what in ORDERS:
-            await orders.send(what.encode())
-        async with asyncio.timeout(30):
-            await shop.everything.wait()
-        await client.stop_listeners()
-        print(f"{len(shop.paid)} orders paid, {len(shop.sent)} parcels sent")
+        for what in (b"lamp", b"table", b"chair"):
+            await orders.send(what)
+        await wait_until_drained(client, "new-orders", "paying")
+        await wait_until_drained(client, "payments", "sending")
+    print(f"{len(paid)} orders paid, {len(sent)} parcels sent")
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ PROMISES = {
             f"{ACKNOWLEDGED}"
             " features/at_least_once::every_message_is_seen_although_everything_is_killed"
         ),
-        "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message",
     },
     "cookbook/dead_letters.md": {
         "acknowledges the original only once the copy is durable": COPIED_ONCE,
@@ -53,6 +52,9 @@ PROMISES = {
             "only_exactly_once_repeats_no_result_when_workers_and_brokers_are_killed"
         ),
         "## Exactly once": NO_PROMISE,
+    },
+    "reference/behaviour/workers.md": {
+        "stops without losing any": "manual/consuming::a_listener_stops_without_losing_a_message",
     },
     "reference/behaviour/consuming.md": {
         "does not repeat the messages that your program is still processing": (
