@@ -5,6 +5,7 @@
 - `single_ids`: the ids of batched messages that Pulsar's clients got one by one.
 - `connection`: what a broker knows about a client's connection.
 - `transactions`: the identity and the state of a transaction.
+- `schedule_keys`: what partitions ask each other about named delayed messages.
 - `half_messages`: messages that wait for a commit or a rollback.
 - `internal_topics`: the names of the topics that brokers keep for themselves.
 - `topic_pattern`: regular expressions for topic names.

@@ -9,6 +9,7 @@ from broker.access.connections import ConnectionRegister
 from broker.access.control import AccessControl
 from broker.access.rules import PRODUCE, Resource
 from broker.api.requests import OnEnded, Principal
+from broker.api.schedule_keys import OtherPartitions
 from broker.cluster.balance.arrivals import Arrivals
 from broker.cluster.balance.balancer import Balancer
 from broker.cluster.balance.peer import delegate_takeover
@@ -229,6 +230,7 @@ class BrokerParts:
         )
         self.features = FeatureTable()
         self._tenant_quotas = TenantQuotas(clock)
+        self.other_partitions = OtherPartitions()
         shared = TopicContext(
             limits=limits,
             clock=clock,
@@ -237,6 +239,7 @@ class BrokerParts:
             turn=PublishTurn(clock),
             forwarding=self.forwarding,
             schedule_memory=self.schedule_memory,
+            other_partitions=self.other_partitions,
             compaction=CompactionContext(limits, clock),
             offload=OffloadContext(self.offloading, clock),
             features=self.features,

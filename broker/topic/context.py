@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+from broker.api.schedule_keys import OtherPartitions
 from broker.settings import BrokerLimits
 from broker.topic.compaction.compactor import CompactionContext
 from broker.topic.dispatch.guard import DispatchGate
@@ -33,6 +34,7 @@ class TopicContext:
     collect_timers: Iterator[WriteTimer] = field(default_factory=collect_timers)
     forwarding: ForwardContext
     schedule_memory: ScheduleMemory
+    other_partitions: OtherPartitions
     compaction: CompactionContext
     offload: OffloadContext
     features: FeatureTable

@@ -199,6 +199,7 @@ class Topic:
             clock=clock,
             counters=counters,
             turn=context.turn,
+            other_partitions=context.other_partitions,
         )
         self.forward_queues = TopicQueues(self, log, context.forwarding)
         self.dead_letters = TopicDeadLetters(self, self.forward_queues)

@@ -8,6 +8,7 @@ from typing import Any
 from magnetar.entry import Attribute, EntryView
 from magnetar.errors import InvalidArgument, InvalidPayload
 from magnetar.message_id import MessageId, stored_id
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, SCHEDULED_AS_PROPERTY
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import BytesSchema, Schema, decoded
 
@@ -150,7 +151,17 @@ class Message[Value = Any]:
     @property
     def properties(self) -> dict[str, str]:
         """The message's properties, as a new dict."""
-        return self.entry.view.properties(self.index)
+        found = self.entry.view.properties(self.index)
+        if found:
+            found.pop(SCHEDULE_KEY_PROPERTY, None)
+            found.pop(SCHEDULED_AS_PROPERTY, None)
+        return found
+
+    @property
+    def schedule_key(self) -> str | None:
+        """The name that the message had while it was delayed, or None."""
+        found = self.entry.view.properties(self.index)
+        return found.get(SCHEDULE_KEY_PROPERTY) or found.get(SCHEDULED_AS_PROPERTY)
 
     @property
     def partition_key(self) -> str | None:

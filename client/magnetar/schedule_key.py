@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from magnetar.abridge import quoted
@@ -24,3 +25,21 @@ def checked_schedule_key(key: object) -> str:
         f"{quoted(key)} is not a schedule key: give a text of 1 to {MAX_SCHEDULE_KEY_BYTES} bytes"
         " in UTF-8"
     )
+
+
+def with_schedule_key(
+    properties: Mapping[str, str] | None, key: str | None, *delays: object
+) -> Mapping[str, str] | None:
+    """Return a message's properties with its name, if it has one.
+
+    Raises InvalidArgument if the name is invalid, or if all of `delays` are None.
+    """
+    if key is None:
+        return properties
+    checked_schedule_key(key)
+    if all(delay is None for delay in delays):
+        raise InvalidArgument(
+            f"the message has the schedule key {quoted(key)}, but no delay; give it a delivery time"
+            " or a delay, or leave the key out"
+        )
+    return {**(properties or {}), SCHEDULE_KEY_PROPERTY: key}

@@ -95,6 +95,8 @@ class Topic:
     """The confirmed messages that retention keeps even after they are acknowledged."""
     delayed: set[int] = field(default_factory=set)
     """The confirmed messages that are not due until a step moves them."""
+    timers: dict[str, int] = field(default_factory=dict)
+    """The last message of each schedule key. It waits if it is in `delayed`."""
     imported: list[int] = field(default_factory=list)
     """The messages of the named producer, by sequence id."""
     from_start: set[str] = field(default_factory=set)

@@ -24,6 +24,7 @@ from tests.lifecycle.steps.queues import check_queues, consume_all_queues
 from tests.lifecycle.steps.replication import turn_replication_on
 from tests.lifecycle.steps.restoring import back_up
 from tests.lifecycle.steps.retaining import create_log
+from tests.lifecycle.steps.timers import check_timers, set_timers
 from tests.lifecycle.steps.topics import create_topic
 from tests.lifecycle.steps.users import check_access
 from tests.lifecycle.verdict import TIMEOUT_S, TWICE, Violation, require
@@ -151,6 +152,8 @@ async def _start(world: World) -> None:
         if not world.standby and world.chance(0.6):
             await subscribe(world, (topic, SUBSCRIPTIONS[0]))
         await world.random.choice((back_up, back_up_running))(world, world.active)
+    if world.chance(0.4):
+        await set_timers(world, topic)
 
 
 async def _check(world: World) -> None:
@@ -158,6 +161,9 @@ async def _check(world: World) -> None:
     await check_queues(world)
     await check_displays(world)
     await check_access(world)
+    for topic in world.model.topics.values():
+        if topic.timers:
+            await check_timers(world, topic)
 
 
 async def _finish(world: World) -> None:

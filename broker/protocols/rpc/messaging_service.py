@@ -115,6 +115,7 @@ async def _publish(request: GatewayRequest, given: pb.PublishRequest) -> pb.Publ
             event_time_ms=one.event_time_ms,
             time_to_live_ms=one.time_to_live_ms,
             priority=one.priority,
+            schedule_key=one.schedule_key if one.HasField("schedule_key") else None,
         )
         for one in given.messages
     ]
@@ -159,6 +160,7 @@ async def _receive(request: GatewayRequest, given: pb.ReceiveRequest) -> pb.Rece
             ordering_key=one.ordering_key,
             properties=one.properties,
             tag=one.tag,
+            schedule_key=one.schedule_key,
             publish_time_ms=max(one.publish_time_ms, 0),
             event_time_ms=max(one.event_time_ms, 0),
             redelivery_count=one.redelivery_count,

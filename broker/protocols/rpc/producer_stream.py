@@ -93,6 +93,7 @@ class ProducerStream:
                 topic_epoch=session.topic_epoch,
                 keep_alive_ms=keep_alive_ms,
                 counts_delays=True,
+                has_schedule_keys=True,
                 first_partitions=session.source.partitions,
                 topic_created_ms=session.topic_created_ms,
                 entry_formats=Formats.ALL,

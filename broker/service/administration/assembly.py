@@ -55,6 +55,7 @@ from broker.service.administration.requests import Administration
 from broker.service.administration.resources.operations import Resources
 from broker.service.administration.resources.services import ResourceServices
 from broker.service.administration.routing import Routing
+from broker.service.administration.schedule.keys import RoutedKeys
 from broker.service.administration.schemas.operations import Schemas
 from broker.service.administration.schemas.subjects import SchemaSubjects
 from broker.service.administration.search.topic_search import TopicSearch
@@ -112,6 +113,7 @@ def administration_of(
     here = LocalAdministration(broker, store, clock)
     catalog = AdministeredCatalog(store, broker.catalog, broker.internal_topics, broker.directory)
     routing = Routing(broker, here, peer, clock, catalog.partitions_of)
+    broker.parts.other_partitions.cancel_older = RoutedKeys(routing).cancel_older
     operations = PartitionedOperations(broker, store, routing)
     subscribing = Subscribing(operations, broker.topic_subscriptions)
     resizing = Resizing(broker, store, routing, operations, subscribing)

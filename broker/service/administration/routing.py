@@ -28,6 +28,7 @@ from broker.service.administration.other_brokers import ask_each
 from broker.service.administration.partitions.operation_values import (
     HalfMessageOperations,
     PartitionOperations,
+    ScheduleKeyOperations,
 )
 from broker.service.broker import Broker
 from magnetar.admin.topic_values import SpaceReport, TopicPage, TopicStats
@@ -118,6 +119,9 @@ class Owner(OwnerAdministration, Protocol):
 
     @property
     def half_messages(self) -> HalfMessageOperations: ...
+
+    @property
+    def schedule_keys(self) -> ScheduleKeyOperations: ...
 
 
 Silent = tuple[str, ...]

@@ -209,13 +209,14 @@ def _first_that_fit(
             ordering_key=message.ordering_key,
             properties=message.properties,
             tag=message.tag,
+            schedule_key=message.schedule_key,
             publish_time_ms=message.publish_timestamp,
             event_time_ms=message.event_timestamp,
             redelivery_count=message.redelivery_count,
             priority=message.priority,
             offset=message.offset,
         )
-        texts = (one.ack_id, one.key, one.ordering_key, one.tag, *one.properties)
+        texts = (one.ack_id, one.key, one.ordering_key, one.tag, one.schedule_key, *one.properties)
         max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.payload)
         max_bytes -= sum(len(text.encode()) for text in (*texts, *one.properties.values()) if text)
         if kept and max_bytes < 0:

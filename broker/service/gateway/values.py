@@ -16,6 +16,7 @@ from magnetar.enums import ConsumerType, InitialPosition
 from magnetar.errors import InvalidArgument, MagnetarError
 from magnetar.outgoing_message import OutgoingMessage
 from magnetar.receiving.pull import MAX_WAIT_MS
+from magnetar.schedule_key import with_schedule_key
 from magnetar.schema_info import SchemaInfo
 from magnetar.sending.producer_core import MAX_SEQUENCE_ID
 
@@ -54,11 +55,14 @@ def outgoing_message(
     event_time_ms: int,
     time_to_live_ms: int,
     priority: int,
+    schedule_key: str | None,
 ) -> OutgoingMessage:
     """Convert the fields of a request's message, in which a time of 0 means "not set"."""
     return OutgoingMessage(
         payload,
-        properties,
+        with_schedule_key(
+            properties, schedule_key, deliver_at_ms or None, deliver_after_ms or None
+        ),
         key,
         ordering_key,
         tag=tag,
@@ -163,6 +167,7 @@ class ReceivedMessage:
     ordering_key: str | None
     properties: dict[str, str]
     tag: str | None
+    schedule_key: str | None
     publish_time_ms: int
     event_time_ms: int
     redelivery_count: int

@@ -21,6 +21,7 @@
 - `strict_producers`: describes the idempotent producers that a topic knows.
 - `message_policies`: checks the encryption and the delay of new messages
 - `delayed_intake`: stores batches that are to be delivered at a later time.
+- `replacements`, `key_versions`: let a named delayed message replace those in other partitions.
 - `publish_gate`: stops publishing if the topic is terminated or exceeds its backlog quota.
 - `throttle`: enforces the publish rate limit.
 - `storage_watch`: tells producers why their writes are blocked.

@@ -73,6 +73,13 @@ class Backpressure:
             or self._schedule.congested
         )
 
+    def hold(self, size_bytes: int) -> None:
+        """Count more bytes as held back, or fewer if the size is negative."""
+        self.held.set(self.held.size_bytes + size_bytes)
+        self.reset_credit()
+        if size_bytes < 0:
+            self.release_if_below_limit()
+
     def reset_credit(self) -> None:
         self.credit_end = 0
         self._is_restricted = False

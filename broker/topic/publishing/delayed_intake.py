@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from enum import Enum
+from functools import partial
 
 from broker.api.half_messages import is_held
 from broker.topic.publishing.batch import Batch
 from broker.topic.publishing.message_policies import check_delay
+from broker.topic.publishing.replacements import Replacements
 from broker.topic.publishing.resends import Resends
 from broker.topic.schedule.keys.naming import check_keys, keys_of
 from broker.topic.schedule.schedule import Schedule
@@ -43,6 +45,7 @@ class Intake:
         positions: SchedulePositions,
         clock: Clock,
         resends: Resends,
+        replacements: Replacements,
         on_stored: Callable[[Sequence[Batch]], object],
         level: Callable[[], int],
     ) -> None:
@@ -51,6 +54,7 @@ class Intake:
         self._positions = positions
         self._clock = clock
         self._resends = resends
+        self._replacements = replacements
         self._on_stored = on_stored
 
     def in_flight(self, producer_name: str) -> BatchInFlight | None:
@@ -101,7 +105,8 @@ class Intake:
 
         def stored(place: Position) -> None:
             self._positions.sources.stored(source, batch, place.ledger_id, place.entry_id)
-            session.settle(batch, place.ledger_id, place.entry_id)
+            settle = partial(session.settle, batch, place.ledger_id, place.entry_id)
+            self._replacements.confirm(batch, keys, settle)
             for waiting in batch.waiting:
                 waiting(place)
             self._on_stored([batch])

@@ -11,6 +11,7 @@ from broker.api.requests import (
     OnEnded,
     OnReceipts,
 )
+from broker.api.schedule_keys import OtherPartitions
 from broker.settings import BrokerLimits
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
@@ -19,11 +20,13 @@ from broker.topic.publishing.decisions import Decisions
 from broker.topic.publishing.delayed_intake import Intake
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.host import PublishingHost, PublishingState, TopicCounters
+from broker.topic.publishing.key_versions import KeyVersions
 from broker.topic.publishing.message_policies import unencrypted_error
 from broker.topic.publishing.producer import Producer
 from broker.topic.publishing.producer_admission import ProducerAdmission
 from broker.topic.publishing.producer_session import ProducerSession
 from broker.topic.publishing.renumbering import Renumbering
+from broker.topic.publishing.replacements import Replacements
 from broker.topic.publishing.resends import Resends
 from broker.topic.publishing.storage_watch import StorageWatch
 from broker.topic.publishing.throttle import PublishThrottle
@@ -67,6 +70,7 @@ class Publishing:
         clock: Clock,
         counters: TopicCounters,
         turn: PublishTurn,
+        other_partitions: OtherPartitions,
     ) -> None:
         self.host = host
         self._turn = turn
@@ -108,9 +112,21 @@ class Publishing:
             decide=lambda batch: self._decisions.submit(batch),
         )
         self.duplicates = Duplicates(clock, counters)
-        self._resends = Resends(log, schedule, self.appending, self.backpressure, self.duplicates)
+        self.key_versions = KeyVersions(schedule, clock)
+        self._replacements = Replacements(
+            host.name, self.key_versions, other_partitions, clock, self.backpressure.hold
+        )
+        self._resends = Resends(
+            log, schedule, self.appending, self.backpressure, self.duplicates, self._replacements
+        )
         self.delayed = Intake(
-            schedule, state.schedule, clock, self._resends, self.appending.count, state.level
+            schedule,
+            state.schedule,
+            clock,
+            self._resends,
+            self._replacements,
+            self.appending.count,
+            state.level,
         )
         self._decisions = Decisions(
             host=host,
@@ -390,6 +406,7 @@ class Publishing:
     def end(self, error: MagnetarError) -> None:
         """End all open and waiting producers with `error`, because the topic is closing."""
         self._storage.close()
+        self._replacements.close()
         self.admission.close(error)
         self.release_waiters()
         for producer in list(self.producers.values()):

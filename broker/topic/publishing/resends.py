@@ -12,6 +12,7 @@ import logging
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 
 from broker.topic.log.topic_log import TopicLog
 from broker.topic.publishing.appending import Appending
@@ -21,6 +22,8 @@ from broker.topic.publishing.comparison import Comparison
 from broker.topic.publishing.duplicates import Duplicates
 from broker.topic.publishing.originals import Originals
 from broker.topic.publishing.producer import Producer
+from broker.topic.publishing.replacements import Replacements
+from broker.topic.schedule.keys.naming import keys_of
 from broker.topic.schedule.schedule import Schedule
 from broker.topic.state.deduplication import Source
 from broker.topic.state.state_records import StoredBatch
@@ -66,11 +69,13 @@ class Resends:
         appending: Appending,
         backpressure: Backpressure,
         duplicates: Duplicates,
+        replacements: Replacements,
     ) -> None:
         self._log = log
         self._schedule = schedule
         self._refuse = appending.refuse
-        self._backpressure = backpressure
+        self._hold = backpressure.hold
+        self._replacements = replacements
         self._duplicates = duplicates
         self._queues: dict[Producer, _Queue] = {}
 
@@ -100,13 +105,6 @@ class Resends:
             if queue.task is not None:
                 queue.task.cancel()
             self._hold(-sum(len(one.body) for one in queue.resends))
-
-    def _hold(self, size_bytes: int) -> None:
-        backpressure = self._backpressure
-        backpressure.held.set(backpressure.held.size_bytes + size_bytes)
-        backpressure.reset_credit()
-        if size_bytes < 0:
-            backpressure.release_if_below_limit()
 
     def _stored(self, resend: _Resend, source: Source) -> None:
         batch, session = resend.batch, resend.batch.session
@@ -187,15 +185,17 @@ class Resends:
         batch, session = resend.batch, resend.batch.session
         self._duplicates.add(session.source, batch.first, count, resend.highest, is_same=is_same)
         if len(stored) == 1 and _same_indexes(stored[0], batch.header):
-            session.settle(batch, stored[0].ledger_id, stored[0].entry_id)
-            return
-        batch.parts = tuple(
-            (one.first_sequence_id, one.count, one.ledger_id, one.entry_id)
-            for one in stored
-            if one.count == one.last_sequence_id - one.first_sequence_id + 1
-        )
-        is_partial = batch.last > resend.highest
-        session.settle(batch, error=SequenceOverlap(resend.highest) if is_partial else None)
+            settle = partial(session.settle, batch, stored[0].ledger_id, stored[0].entry_id)
+        else:
+            batch.parts = tuple(
+                (one.first_sequence_id, one.count, one.ledger_id, one.entry_id)
+                for one in stored
+                if one.count == one.last_sequence_id - one.first_sequence_id + 1
+            )
+            overlap = SequenceOverlap(resend.highest) if batch.last > resend.highest else None
+            settle = partial(session.settle, batch, error=overlap)
+        keys = keys_of(resend.body) if batch.header.delayed else {}
+        self._replacements.confirm(batch, keys, settle)
 
 
 def _same_indexes(stored: StoredBatch, header: EntryHeader) -> bool:

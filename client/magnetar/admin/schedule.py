@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from magnetar.admin.codec import id_message, read
-from magnetar.admin.schedule_values import ScheduleOutcome, SchedulePage
+from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
 from magnetar.admin.topics import MAX_INT64, count, full
 from magnetar.admin.transport import Transport, invoke
 from magnetar.errors import InvalidArgument
 from magnetar.message_id import MessageId
+from magnetar.schedule_key import checked_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.wire import admin_pb2 as pb
 
@@ -126,6 +127,76 @@ class Schedule:
         return _outcome(
             await invoke(self._transport, "MoveScheduled", request, pb.ScheduleOutcomeReply)
         )
+
+    async def find(self, topic: str, schedule_key: str) -> ScheduledMessage | None:
+        """Find the waiting message that has a name.
+
+        Args:
+            topic: The topic's name.
+            schedule_key: The name with which the message was sent.
+
+        Returns:
+            The message, or None if none of that name is waiting.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The name is empty or too long.
+        """
+        request = _named(topic, schedule_key)
+        reply = await invoke(self._transport, "FindScheduled", request, pb.ListScheduledReply)
+        return next(iter(read(SchedulePage, reply).messages), None)
+
+    async def cancel_named(self, topic: str, schedule_key: str) -> ScheduleOutcome:
+        """Cancel the delayed message that has a name.
+
+        Args:
+            topic: The topic's name.
+            schedule_key: The name with which the message was sent.
+
+        Returns:
+            The outcome for the last message of that name, as for `cancel`.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The name is empty or too long.
+        """
+        request = _named(topic, schedule_key)
+        return _outcome(
+            await invoke(self._transport, "CancelNamed", request, pb.ScheduleOutcomeReply)
+        )
+
+    async def move_named(
+        self, topic: str, schedule_key: str, deliver_at_ms: int, *, deliver_after_ms: int = 0
+    ) -> ScheduleOutcome:
+        """Change the delivery time of the delayed message that has a name.
+
+        Args:
+            topic: The topic's name.
+            schedule_key: The name with which the message was sent.
+            deliver_at_ms: The new delivery time, in milliseconds since the epoch.
+            deliver_after_ms: If positive, the delay from now in milliseconds, measured on the
+                broker's clock. It overrides `deliver_at_ms`.
+
+        Returns:
+            The outcome for the last message of that name, as for `move`.
+
+        Raises:
+            TopicNotFound: The topic does not exist.
+            InvalidArgument: The name is empty or too long.
+        """
+        request = pb.MoveNamedRequest(
+            topic=full(topic),
+            schedule_key=checked_schedule_key(schedule_key),
+            deliver_at_ms=count(deliver_at_ms, "deliver_at_ms", MAX_INT64),
+            deliver_after_ms=count(deliver_after_ms, "deliver_after_ms", MAX_INT64),
+        )
+        return _outcome(
+            await invoke(self._transport, "MoveNamed", request, pb.ScheduleOutcomeReply)
+        )
+
+
+def _named(topic: str, schedule_key: str) -> pb.ScheduleKeyRequest:
+    return pb.ScheduleKeyRequest(topic=full(topic), schedule_key=checked_schedule_key(schedule_key))
 
 
 def _checked(scheduled_id: object) -> ScheduledId:

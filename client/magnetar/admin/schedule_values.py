@@ -36,6 +36,7 @@ class ScheduledMessage:
         publish_timestamp: The time of sending, in milliseconds since the epoch.
         data_bytes: The size of the payload, in bytes.
         key: The message's key, or None.
+        schedule_key: The message's name, or None.
     """
 
     scheduled_id: ScheduledId
@@ -45,6 +46,7 @@ class ScheduledMessage:
     publish_timestamp: int
     data_bytes: int
     key: str | None = None
+    schedule_key: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -253,6 +253,9 @@ class Schedule(_Blocking[AsyncSchedule]):
     count = _blocking(AsyncSchedule.count)
     cancel = _blocking(AsyncSchedule.cancel)
     move = _blocking(AsyncSchedule.move)
+    find = _blocking(AsyncSchedule.find)
+    cancel_named = _blocking(AsyncSchedule.cancel_named)
+    move_named = _blocking(AsyncSchedule.move_named)
 
 
 class Transactions(_Blocking[AsyncTransactions]):

@@ -12,6 +12,7 @@ from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import ProducerQueueFull
 from magnetar.interceptors import ProducerInterceptor, ProducerInterceptors
 from magnetar.outgoing_message import OutgoingMessage
+from magnetar.schedule_key import with_schedule_key
 from magnetar.schema import AlreadyEncoded, Schema
 from magnetar.sending.partitioned_producer import PartitionedProducer
 from magnetar.sending.partitioned_tickets import PartitionedTickets
@@ -54,8 +55,10 @@ class Intercepting(Sending):
         *,
         priority: int = 0,
         transaction: Transaction | None = None,
+        schedule_key: str | None = None,
     ) -> Ticket:
         properties = with_clusters(properties, replication_clusters)
+        properties = with_schedule_key(properties, schedule_key, deliver_at, deliver_after)
         if self._outer_schema is not None:
             content = payload_of(content, self._outer_schema)
         message = self._intercept(

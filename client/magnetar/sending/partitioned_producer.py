@@ -21,6 +21,7 @@ from magnetar.links.connection import Connections
 from magnetar.links.topic_watch import TopicWatches
 from magnetar.murmur3 import murmur3_32
 from magnetar.outgoing_message import OutgoingMessage
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, with_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Schema
 from magnetar.sending.batch import OVERHEAD_BYTES, Options
@@ -239,6 +240,7 @@ class PartitionedProducer[Content = bytes](Closable):
         *,
         priority: int = 0,
         transaction: Transaction | None = None,
+        schedule_key: str | None = None,
     ) -> Ticket:
         """Queue a message for one partition and return its ticket; see `Producer.send`.
 
@@ -247,9 +249,12 @@ class PartitionedProducer[Content = bytes](Closable):
         1. If the producer has a `message_router`, the router decides.
         2. If `partition_key` is given, its hash decides.
         3. If the routing mode is `UseSinglePartition`, the same partition is always used.
-        4. If `sequence_id` is given, the partition is that id modulo the number of partitions.
-        5. Otherwise the partitions take turns (round robin).
+        4. If `schedule_key` is given, its hash decides.
+        5. If `sequence_id` is given, the partition is that id modulo the number of partitions.
+        6. Otherwise the partitions take turns (round robin).
         """
+        if schedule_key is not None:
+            properties = with_schedule_key(properties, schedule_key, deliver_at, deliver_after)
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
@@ -272,6 +277,8 @@ class PartitionedProducer[Content = bytes](Closable):
             number = self._hash(partition_key) % count
         elif self._single >= 0:
             number = self._single_of(count)
+        elif properties and isinstance(name := properties.get(SCHEDULE_KEY_PROPERTY), str):
+            number = self._hash(name) % count
         elif sequence_id is not None:
             number = sequence_id % count
         else:
@@ -421,16 +428,21 @@ class PartitionedProducer[Content = bytes](Closable):
             before = ends[at - 1] if at else 0
         return PartitionedTickets(pieces)
 
-    async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
+    async def cancel(
+        self, scheduled_id: ScheduledId | None = None, *, schedule_key: str | None = None
+    ) -> ScheduleOutcome:
         """Cancel a delayed message in any partition; see `Producer.cancel`."""
         if self._end is not None:
             raise self._end
-        return await self._schedule.cancel(scheduled_id)
+        if schedule_key is not None:
+            await self._partitions.settle(Producer._all_settled)
+        return await self._schedule.cancel(scheduled_id, schedule_key)
 
     async def reschedule(
         self,
-        scheduled_id: ScheduledId,
+        scheduled_id: ScheduledId | None = None,
         *,
+        schedule_key: str | None = None,
         deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
@@ -440,7 +452,11 @@ class PartitionedProducer[Content = bytes](Closable):
         """
         if self._end is not None:
             raise self._end
-        return await self._schedule.reschedule(scheduled_id, deliver_at, deliver_after)
+        if schedule_key is not None:
+            await self._partitions.settle(Producer._all_settled)
+        return await self._schedule.reschedule(
+            scheduled_id, schedule_key, deliver_at, deliver_after
+        )
 
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable in all partitions; see
@@ -518,7 +534,10 @@ class PartitionedProducer[Content = bytes](Closable):
                 ) from error
         if key is not None:
             return self._hash(key) % count
-        return self._single_of(count) if self._single >= 0 else old % count
+        if self._single >= 0:
+            return self._single_of(count)
+        name = (properties or {}).get(SCHEDULE_KEY_PROPERTY)
+        return (old if name is None else self._hash(name)) % count
 
     # Queue space.
 

@@ -25,6 +25,7 @@ from magnetar.errors import (
     InvalidFrame,
     MagnetarError,
     NotEnoughBookies,
+    NotSupported,
     OperationTimeout,
     ProducerBusy,
     ProducerQueueFull,
@@ -34,6 +35,7 @@ from magnetar.links.connection import PRODUCE, Connections
 from magnetar.links.kept_link import KeptLink
 from magnetar.links.multiplexing import MultiplexedStream
 from magnetar.links.stream import Stream
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, with_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
@@ -72,6 +74,7 @@ class Producer[Content = bytes](KeptLink, Closable):
     _schema: Schema | None = None
     _registered: pb.SchemaInfo | None = None
     _fails_together = False
+    _has_schedule_keys = True
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
     _cancellation_note = "; what was not acknowledged by then may or may not be stored"
 
@@ -217,6 +220,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         *,
         priority: int = 0,
         transaction: Transaction | None = None,
+        schedule_key: str | None = None,
     ) -> Ticket:
         """Queue a message and return immediately. Await the ticket to wait until it is durable.
 
@@ -246,6 +250,8 @@ class Producer[Content = bytes](KeptLink, Closable):
                 subscriptions deliver the higher ones first.
             transaction: The message is delivered only if this transaction commits. It cannot be
                 combined with a delay, or with sequence ids that the application chooses.
+            schedule_key: A name of up to 1,024 bytes for a delayed message, which replaces the
+                topic's waiting message of that name. `cancel` and `reschedule` accept the name.
 
         Returns:
             A `Ticket`. Awaiting it gives the `MessageId`, or a `ScheduledId` for a delayed message,
@@ -256,12 +262,14 @@ class Producer[Content = bytes](KeptLink, Closable):
                 send again.
             MessageTooLarge: The message exceeds the topic's size limit.
             InvalidArgument: An argument is invalid.
-            NotSupported: The message is a tombstone or has a priority, and the cluster is not fully
-                upgraded.
+            NotSupported: The message is a tombstone or has a priority or a schedule key, and the
+                cluster is not fully upgraded.
             AlreadyClosed: The producer is closed.
             MagnetarError: The producer has ended with this error, such as `ProducerFenced` or
                 `TopicTerminated`.
         """
+        if schedule_key is not None:
+            properties = with_schedule_key(properties, schedule_key, deliver_at, deliver_after)
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
         if self._end is not None:
@@ -293,6 +301,8 @@ class Producer[Content = bytes](KeptLink, Closable):
                 time_to_live,
                 priority,
             )
+            if options.deliver_at_ms is not None:
+                self._check_name(options)
         if payload is TOMBSTONE:
             options = self._tombstone_options(options)
         if self._waker is not None:
@@ -303,6 +313,13 @@ class Producer[Content = bytes](KeptLink, Closable):
         if self._waker is not None and not self._core.joined:
             self._wake()
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
+
+    def _check_name(self, delayed: Options) -> None:
+        if not self._has_schedule_keys and SCHEDULE_KEY_PROPERTY in (delayed.properties or ()):
+            raise NotSupported(
+                f"cannot send a message with a schedule key to {self.topic}: its broker is too"
+                " old to replace messages; upgrade all brokers, and create the producer again"
+            )
 
     def _tombstone_options(self, options: Options | None) -> Options:
         if options is None or options.partition_key is None:
@@ -383,6 +400,8 @@ class Producer[Content = bytes](KeptLink, Closable):
             time_to_live,
             priority,
         )
+        if given.deliver_at_ms is not None:
+            self._check_name(given)
         options = None if given == Options() else given
         with working(transaction, self._connections):
             return await self._add_all(payloads_of(contents, self._schema), options, transaction)
@@ -464,7 +483,9 @@ class Producer[Content = bytes](KeptLink, Closable):
             self._wake()
         return Tickets([(added, 0, added.count)], self._partition)
 
-    async def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
+    async def cancel(
+        self, scheduled_id: ScheduledId | None = None, *, schedule_key: str | None = None
+    ) -> ScheduleOutcome:
         """Cancel a delayed message. Any producer of the topic can do this.
 
         After `ConnectionFailed` or `OperationTimeout` the outcome is unknown, and it is safe to
@@ -472,6 +493,8 @@ class Producer[Content = bytes](KeptLink, Closable):
 
         Args:
             scheduled_id: The id that `send` returned for the message.
+            schedule_key: The message's name. Give either this or `scheduled_id`. A call by name
+                first waits until the producer's earlier messages are stored.
 
         Returns:
             A final `ScheduleOutcome`. It is `CANCELLED` (now or earlier), `DELIVERED` if it is too
@@ -479,17 +502,20 @@ class Producer[Content = bytes](KeptLink, Closable):
 
         Raises:
             InvalidArgument: The id is not a scheduled id of this topic or partition.
-            NotSupported: The client's service URL names several sites.
+            NotSupported: An id is given, and the client's service URL names several sites.
             MagnetarError: The producer is closed, or has ended with this error.
         """
         if self._end is not None:
             raise self._end
-        return await self._schedule.cancel(scheduled_id)
+        if schedule_key is not None:
+            await self._all_settled()
+        return await self._schedule.cancel(scheduled_id, schedule_key)
 
     async def reschedule(
         self,
-        scheduled_id: ScheduledId,
+        scheduled_id: ScheduledId | None = None,
         *,
+        schedule_key: str | None = None,
         deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
@@ -497,6 +523,7 @@ class Producer[Content = bytes](KeptLink, Closable):
 
         Args:
             scheduled_id: The id that `send` returned for the message.
+            schedule_key: The message's name. Give either this or `scheduled_id`.
             deliver_at: The new delivery time, as a datetime or in milliseconds since the epoch.
             deliver_after: The new delay from now, in seconds or as a timedelta. Give either this or
                 `deliver_at`.
@@ -508,12 +535,16 @@ class Producer[Content = bytes](KeptLink, Closable):
         Raises:
             InvalidArgument: The time is missing or invalid, or the id is not a scheduled id of this
                 topic or partition.
-            NotSupported: The client's service URL names several sites.
+            NotSupported: An id is given, and the client's service URL names several sites.
             MagnetarError: The producer is closed, or has ended with this error.
         """
         if self._end is not None:
             raise self._end
-        return await self._schedule.reschedule(scheduled_id, deliver_at, deliver_after)
+        if schedule_key is not None:
+            await self._all_settled()
+        return await self._schedule.reschedule(
+            scheduled_id, schedule_key, deliver_at, deliver_after
+        )
 
     async def flush(self) -> None:
         """Wait until all messages sent so far are durable or have failed.
@@ -629,6 +660,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         has_version = opened.HasField("schema_version")
         self._core.schema_version = opened.schema_version if has_version else NO_SCHEMA_VERSION
         self._first_partitions = opened.first_partitions
+        self._has_schedule_keys = opened.has_schedule_keys
         self._core.opened(
             opened.producer_name,
             opened.producer_epoch,

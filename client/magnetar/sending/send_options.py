@@ -12,6 +12,7 @@ from magnetar.entry.layout import MAX_PROPERTIES, Attribute
 from magnetar.epoch_time import as_epoch_ms
 from magnetar.errors import InvalidArgument
 from magnetar.runtime.clock import Clock
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, checked_schedule_key
 from magnetar.sending.batch import Options
 
 MAX_TIME_MS = 2**63 - 1
@@ -72,6 +73,8 @@ def options_of(
             )
         for key, value in copied.items():
             size_bytes += _text_bytes(key) + _text_bytes(value) + 8
+        if SCHEDULE_KEY_PROPERTY in copied:
+            checked_schedule_key(copied[SCHEDULE_KEY_PROPERTY])
     return Options(
         copied,
         partition_key,

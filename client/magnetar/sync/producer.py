@@ -17,6 +17,7 @@ from magnetar.admin.schedule_values import ScheduleOutcome
 from magnetar.cluster_names import with_clusters
 from magnetar.errors import AlreadyClosed, MagnetarError, ProducerQueueFull
 from magnetar.message_id import MessageId
+from magnetar.schedule_key import with_schedule_key
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import Schema
 from magnetar.sending.batch import OVERHEAD_BYTES
@@ -132,6 +133,7 @@ class Producer[Content = bytes](Closable):
         *,
         priority: int = 0,
         transaction: Transaction | None = None,
+        schedule_key: str | None = None,
     ) -> MessageId | ScheduledId:
         """Publish a message and wait until it is durable.
 
@@ -147,6 +149,7 @@ class Producer[Content = bytes](Closable):
             MagnetarError: The broker refused the message, or the producer has ended.
         """
         properties = with_clusters(properties, replication_clusters)
+        properties = with_schedule_key(properties, schedule_key, deliver_at, deliver_after)
         payload = self._payload(content)
 
         async def work() -> MessageId | ScheduledId:
@@ -188,6 +191,7 @@ class Producer[Content = bytes](Closable):
         *,
         priority: int = 0,
         transaction: Transaction | None = None,
+        schedule_key: str | None = None,
     ) -> None:
         """Queue a message, waiting only for queue space.
 
@@ -200,6 +204,8 @@ class Producer[Content = bytes](Closable):
             InvalidArgument: An argument is invalid, or the message is too large.
             MagnetarError: The producer is closed, or has ended with this error.
         """
+        if schedule_key is not None:
+            properties = with_schedule_key(properties, schedule_key, deliver_at, deliver_after)
         if replication_clusters is not None:
             properties = with_clusters(properties, replication_clusters)
         context = None if callback is None else copy_context()
@@ -313,17 +319,20 @@ class Producer[Content = bytes](Closable):
         """
         return Tickets(self._run_queuing(self._queued(lambda: self._producer.send_batch(batch))))
 
-    def cancel(self, scheduled_id: ScheduledId) -> ScheduleOutcome:
+    def cancel(
+        self, scheduled_id: ScheduledId | None = None, *, schedule_key: str | None = None
+    ) -> ScheduleOutcome:
         """Cancel a delayed message, and return the `ScheduleOutcome`.
 
         See `magnetar.Producer.cancel` for the arguments and exceptions.
         """
-        return self._run(self._producer.cancel(scheduled_id))
+        return self._run(self._producer.cancel(scheduled_id, schedule_key=schedule_key))
 
     def reschedule(
         self,
-        scheduled_id: ScheduledId,
+        scheduled_id: ScheduledId | None = None,
         *,
+        schedule_key: str | None = None,
         deliver_at: datetime | int | None = None,
         deliver_after: timedelta | float | None = None,
     ) -> ScheduleOutcome:
@@ -333,7 +342,10 @@ class Producer[Content = bytes](Closable):
         """
         return self._run(
             self._producer.reschedule(
-                scheduled_id, deliver_at=deliver_at, deliver_after=deliver_after
+                scheduled_id,
+                schedule_key=schedule_key,
+                deliver_at=deliver_at,
+                deliver_after=deliver_after,
             )
         )
 

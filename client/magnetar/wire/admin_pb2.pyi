@@ -8181,12 +8181,14 @@ class ScheduledMessage(_message.Message):
     PUBLISH_TIMESTAMP_FIELD_NUMBER: _builtins.int
     DATA_BYTES_FIELD_NUMBER: _builtins.int
     KEY_FIELD_NUMBER: _builtins.int
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
     deliver_at_ms: _builtins.int
     producer_name: _builtins.str
     sequence_id: _builtins.int
     publish_timestamp: _builtins.int
     data_bytes: _builtins.int
     key: _builtins.str
+    schedule_key: _builtins.str
     @_builtins.property
     def scheduled_id(self) -> Global___MessageIdData: ...
     def __init__(
@@ -8199,14 +8201,20 @@ class ScheduledMessage(_message.Message):
         publish_timestamp: _builtins.int = ...,
         data_bytes: _builtins.int = ...,
         key: _builtins.str | None = ...,
+        schedule_key: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "key", b"key", "scheduled_id", b"scheduled_id"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_schedule_key", b"_schedule_key", "key", b"key", "schedule_key", b"schedule_key", "scheduled_id", b"scheduled_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "data_bytes", b"data_bytes", "deliver_at_ms", b"deliver_at_ms", "key", b"key", "producer_name", b"producer_name", "publish_timestamp", b"publish_timestamp", "scheduled_id", b"scheduled_id", "sequence_id", b"sequence_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_schedule_key", b"_schedule_key", "data_bytes", b"data_bytes", "deliver_at_ms", b"deliver_at_ms", "key", b"key", "producer_name", b"producer_name", "publish_timestamp", b"publish_timestamp", "schedule_key", b"schedule_key", "scheduled_id", b"scheduled_id", "sequence_id", b"sequence_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
+    _WhichOneofReturnType__schedule_key: _TypeAlias = _typing.Literal["schedule_key"]  # noqa: Y015
+    _WhichOneofArgType__schedule_key: _TypeAlias = _typing.Literal["_schedule_key", b"_schedule_key"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schedule_key) -> _WhichOneofReturnType__schedule_key | None: ...
 
 Global___ScheduledMessage: _TypeAlias = ScheduledMessage  # noqa: Y015
 
@@ -8297,6 +8305,165 @@ class MoveScheduledRequest(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___MoveScheduledRequest: _TypeAlias = MoveScheduledRequest  # noqa: Y015
+
+@_typing.final
+class ScheduleKeyRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    schedule_key: _builtins.str
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        schedule_key: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["forwarded", b"forwarded", "schedule_key", b"schedule_key", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ScheduleKeyRequest: _TypeAlias = ScheduleKeyRequest  # noqa: Y015
+
+@_typing.final
+class MoveNamedRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
+    DELIVER_AT_MS_FIELD_NUMBER: _builtins.int
+    DELIVER_AFTER_MS_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    schedule_key: _builtins.str
+    deliver_at_ms: _builtins.int
+    deliver_after_ms: _builtins.int
+    """See MoveScheduledRequest."""
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        schedule_key: _builtins.str = ...,
+        deliver_at_ms: _builtins.int = ...,
+        deliver_after_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deliver_after_ms", b"deliver_after_ms", "deliver_at_ms", b"deliver_at_ms", "forwarded", b"forwarded", "schedule_key", b"schedule_key", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MoveNamedRequest: _TypeAlias = MoveNamedRequest  # noqa: Y015
+
+@_typing.final
+class StepScheduleKeysRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class CancelBelowEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TOPIC_FIELD_NUMBER: _builtins.int
+    FORWARDED_FIELD_NUMBER: _builtins.int
+    CANCEL_BELOW_FIELD_NUMBER: _builtins.int
+    topic: _builtins.str
+    forwarded: _builtins.bool
+    @_builtins.property
+    def cancel_below(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The version for each schedule key."""
+
+    def __init__(
+        self,
+        *,
+        topic: _builtins.str = ...,
+        forwarded: _builtins.bool = ...,
+        cancel_below: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cancel_below", b"cancel_below", "forwarded", b"forwarded", "topic", b"topic"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StepScheduleKeysRequest: _TypeAlias = StepScheduleKeysRequest  # noqa: Y015
+
+@_typing.final
+class NewestOfKey(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
+    VERSION_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    IS_DELIVERED_FIELD_NUMBER: _builtins.int
+    schedule_key: _builtins.str
+    version: _builtins.int
+    is_delivered: _builtins.bool
+    """If it is neither waiting nor delivered, it is cancelled."""
+    @_builtins.property
+    def waiting(self) -> Global___ScheduledMessage: ...
+    def __init__(
+        self,
+        *,
+        schedule_key: _builtins.str = ...,
+        version: _builtins.int = ...,
+        waiting: Global___ScheduledMessage | None = ...,
+        is_delivered: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["waiting", b"waiting"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_delivered", b"is_delivered", "schedule_key", b"schedule_key", "version", b"version", "waiting", b"waiting"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NewestOfKey: _TypeAlias = NewestOfKey  # noqa: Y015
+
+@_typing.final
+class StepScheduleKeysReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ERROR_FIELD_NUMBER: _builtins.int
+    NEWEST_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def error(self) -> _broker_pb2.Error: ...
+    @_builtins.property
+    def newest(self) -> _containers.RepeatedCompositeFieldContainer[Global___NewestOfKey]: ...
+    def __init__(
+        self,
+        *,
+        error: _broker_pb2.Error | None = ...,
+        newest: _abc.Iterable[Global___NewestOfKey] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "newest", b"newest"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StepScheduleKeysReply: _TypeAlias = StepScheduleKeysReply  # noqa: Y015
 
 @_typing.final
 class DecideScheduledRequest(_message.Message):

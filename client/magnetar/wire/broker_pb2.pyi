@@ -1132,6 +1132,7 @@ class ProducerOpened(_message.Message):
     ENTRY_FORMATS_FIELD_NUMBER: _builtins.int
     SCHEMA_VERSION_FIELD_NUMBER: _builtins.int
     STORES_DUPLICATES_FIELD_NUMBER: _builtins.int
+    HAS_SCHEDULE_KEYS_FIELD_NUMBER: _builtins.int
     producer_name: _builtins.str
     producer_epoch: _builtins.int
     last_sequence_id: _builtins.int
@@ -1158,6 +1159,8 @@ class ProducerOpened(_message.Message):
     """The version of OpenProducer.schema, for the batches. Not set if the cluster cannot store it yet."""
     stores_duplicates: _builtins.bool
     """Deduplication is off, so a transaction's batch is not resent."""
+    has_schedule_keys: _builtins.bool
+    """A delayed message replaces the waiting one of the same name."""
     def __init__(
         self,
         *,
@@ -1174,10 +1177,11 @@ class ProducerOpened(_message.Message):
         entry_formats: _builtins.int = ...,
         schema_version: _builtins.int | None = ...,
         stores_duplicates: _builtins.bool = ...,
+        has_schedule_keys: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version", "schema_version", b"schema_version"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version", "counts_delays", b"counts_delays", "entry_formats", b"entry_formats", "first_partitions", b"first_partitions", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "schema_version", b"schema_version", "stores_duplicates", b"stores_duplicates", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version", "counts_delays", b"counts_delays", "entry_formats", b"entry_formats", "first_partitions", b"first_partitions", "has_schedule_keys", b"has_schedule_keys", "keep_alive_ms", b"keep_alive_ms", "last_sequence_id", b"last_sequence_id", "max_message_size_bytes", b"max_message_size_bytes", "producer_epoch", b"producer_epoch", "producer_name", b"producer_name", "schema_version", b"schema_version", "stores_duplicates", b"stores_duplicates", "topic", b"topic", "topic_created_ms", b"topic_created_ms", "topic_epoch", b"topic_epoch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__schema_version: _TypeAlias = _typing.Literal["schema_version"]  # noqa: Y015
     _WhichOneofArgType__schema_version: _TypeAlias = _typing.Literal["_schema_version", b"_schema_version"]  # noqa: Y015

@@ -103,6 +103,7 @@ class Message(_message.Message):
     EVENT_TIME_MS_FIELD_NUMBER: _builtins.int
     TIME_TO_LIVE_MS_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
     payload: _builtins.bytes
     key: _builtins.str
     """Selects the partition. Messages with the same key stay in order."""
@@ -118,6 +119,8 @@ class Message(_message.Message):
     """0 means that only the topic's policy applies."""
     priority: _builtins.int
     """Up to 255. With the policy priority_dispatch, higher ones go first."""
+    schedule_key: _builtins.str
+    """Names a delayed message, which replaces the topic's waiting message of that name."""
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -133,21 +136,26 @@ class Message(_message.Message):
         event_time_ms: _builtins.int = ...,
         time_to_live_ms: _builtins.int = ...,
         priority: _builtins.int = ...,
+        schedule_key: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "key", b"key", "ordering_key", b"ordering_key", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_schedule_key", b"_schedule_key", "_tag", b"_tag", "key", b"key", "ordering_key", b"ordering_key", "schedule_key", b"schedule_key", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "deliver_after_ms", b"deliver_after_ms", "deliver_at_ms", b"deliver_at_ms", "event_time_ms", b"event_time_ms", "key", b"key", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "tag", b"tag", "time_to_live_ms", b"time_to_live_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_ordering_key", b"_ordering_key", "_schedule_key", b"_schedule_key", "_tag", b"_tag", "deliver_after_ms", b"deliver_after_ms", "deliver_at_ms", b"deliver_at_ms", "event_time_ms", b"event_time_ms", "key", b"key", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "schedule_key", b"schedule_key", "tag", b"tag", "time_to_live_ms", b"time_to_live_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
+    _WhichOneofReturnType__schedule_key: _TypeAlias = _typing.Literal["schedule_key"]  # noqa: Y015
+    _WhichOneofArgType__schedule_key: _TypeAlias = _typing.Literal["_schedule_key", b"_schedule_key"]  # noqa: Y015
     _WhichOneofReturnType__tag: _TypeAlias = _typing.Literal["tag"]  # noqa: Y015
     _WhichOneofArgType__tag: _TypeAlias = _typing.Literal["_tag", b"_tag"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__key) -> _WhichOneofReturnType__key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schedule_key) -> _WhichOneofReturnType__schedule_key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__tag) -> _WhichOneofReturnType__tag | None: ...
 
@@ -341,6 +349,7 @@ class ReceivedMessage(_message.Message):
     REDELIVERY_COUNT_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
+    SCHEDULE_KEY_FIELD_NUMBER: _builtins.int
     ack_id: _builtins.str
     """Identifies this delivery in the other calls, at any broker of the cluster."""
     message_id: _builtins.str
@@ -354,6 +363,7 @@ class ReceivedMessage(_message.Message):
     priority: _builtins.int
     offset: _builtins.int
     """The message's number in its partition."""
+    schedule_key: _builtins.str
     @_builtins.property
     def properties(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     def __init__(
@@ -371,10 +381,11 @@ class ReceivedMessage(_message.Message):
         redelivery_count: _builtins.int = ...,
         priority: _builtins.int = ...,
         offset: _builtins.int | None = ...,
+        schedule_key: _builtins.str | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "key", b"key", "offset", b"offset", "ordering_key", b"ordering_key", "tag", b"tag"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_schedule_key", b"_schedule_key", "_tag", b"_tag", "key", b"key", "offset", b"offset", "ordering_key", b"ordering_key", "schedule_key", b"schedule_key", "tag", b"tag"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_tag", b"_tag", "ack_id", b"ack_id", "event_time_ms", b"event_time_ms", "key", b"key", "message_id", b"message_id", "offset", b"offset", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "publish_time_ms", b"publish_time_ms", "redelivery_count", b"redelivery_count", "tag", b"tag"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_key", b"_key", "_offset", b"_offset", "_ordering_key", b"_ordering_key", "_schedule_key", b"_schedule_key", "_tag", b"_tag", "ack_id", b"ack_id", "event_time_ms", b"event_time_ms", "key", b"key", "message_id", b"message_id", "offset", b"offset", "ordering_key", b"ordering_key", "payload", b"payload", "priority", b"priority", "properties", b"properties", "publish_time_ms", b"publish_time_ms", "redelivery_count", b"redelivery_count", "schedule_key", b"schedule_key", "tag", b"tag"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__key: _TypeAlias = _typing.Literal["key"]  # noqa: Y015
     _WhichOneofArgType__key: _TypeAlias = _typing.Literal["_key", b"_key"]  # noqa: Y015
@@ -382,6 +393,8 @@ class ReceivedMessage(_message.Message):
     _WhichOneofArgType__offset: _TypeAlias = _typing.Literal["_offset", b"_offset"]  # noqa: Y015
     _WhichOneofReturnType__ordering_key: _TypeAlias = _typing.Literal["ordering_key"]  # noqa: Y015
     _WhichOneofArgType__ordering_key: _TypeAlias = _typing.Literal["_ordering_key", b"_ordering_key"]  # noqa: Y015
+    _WhichOneofReturnType__schedule_key: _TypeAlias = _typing.Literal["schedule_key"]  # noqa: Y015
+    _WhichOneofArgType__schedule_key: _TypeAlias = _typing.Literal["_schedule_key", b"_schedule_key"]  # noqa: Y015
     _WhichOneofReturnType__tag: _TypeAlias = _typing.Literal["tag"]  # noqa: Y015
     _WhichOneofArgType__tag: _TypeAlias = _typing.Literal["_tag", b"_tag"]  # noqa: Y015
     @_typing.overload
@@ -390,6 +403,8 @@ class ReceivedMessage(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__offset) -> _WhichOneofReturnType__offset | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__ordering_key) -> _WhichOneofReturnType__ordering_key | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__schedule_key) -> _WhichOneofReturnType__schedule_key | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__tag) -> _WhichOneofReturnType__tag | None: ...
 

@@ -24,6 +24,7 @@ from magnetar.errors import (
 )
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
+from magnetar.schedule_key import with_schedule_key
 from magnetar.schema import AlreadyEncoded, Schema, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.partitioned_producer import AnyProducer
@@ -54,6 +55,7 @@ class Output[Value = Any]:
         deliver_at: Delays the output until this time, a datetime or milliseconds since the epoch.
         deliver_after: Delays the output by a timedelta or seconds. A function with `exactly_once`
             cannot delay its outputs.
+        schedule_key: The name of a delayed output, which replaces the waiting one of that name.
         time_to_live: The output expires after this timedelta or these seconds.
         priority: The output's priority, as in `Producer.send`.
     """
@@ -66,6 +68,7 @@ class Output[Value = Any]:
     tag: str | None = None
     deliver_at: datetime | int | None = None
     deliver_after: timedelta | float | None = None
+    schedule_key: str | None = None
     time_to_live: timedelta | float | None = None
     priority: int = 0
 
@@ -133,7 +136,9 @@ class Outputs:
             payload = encoded(self.schema or schema_for_instances(kind), payload)
         options = options_of(
             _CLOCK,
-            output.properties,
+            with_schedule_key(
+                output.properties, output.schedule_key, output.deliver_at, output.deliver_after
+            ),
             output.partition_key,
             deliver_at=output.deliver_at,
             deliver_after=output.deliver_after,

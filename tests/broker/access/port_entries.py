@@ -98,6 +98,7 @@ DEFINED_HERE = {
     for kind in ("policies", "exchanges", "queues", "bindings")
 }
 
+_NAMED = "scheduleKey=$schedule_key"
 _PLACES = {"topic": ORDERS, "namespace": SALES, "tenant": "shop"}
 _FIELDS = {
     "subscription": "billing",
@@ -111,6 +112,7 @@ _FIELDS = {
     "mqtt_topic": "door",
     "message_id": MESSAGE_ID,
     "scheduled_id": "$scheduled_fields",
+    "schedule_key": "$schedule_key",
     "schema": SCHEMA,
     "password": PASSWORD,
     "properties": {"size": "large"},
@@ -182,7 +184,7 @@ _CALLS: dict[str, dict[str, Any] | list[dict[str, Any]]] = {
     },
     "DeleteQueuePolicy": {"name": "short"},
     "SetQueueDefaults": {"defaults": {"queue_type": "quorum"}},
-    "MoveScheduled": {"deliver_at_ms": FAR_MS + 1},
+    "Move(Scheduled|Named)": {"deliver_at_ms": FAR_MS + 1},
     "PreviewGroupReset": {"target": {"to": "earliest"}},
     "ResetGroup": {
         "changes": [{"topic": "parts", "topic_created_ms": "$created_ms", "old_offset": 1}]
@@ -330,6 +332,8 @@ _REST = {
     "GET groups/.*/reset": sample(query="to=earliest"),
     "POST groups/.*/reset": sample({"changes": [_RESET | {"oldOffset": 1, "newOffset": 0}]}),
     "POST TOPIC/schedule/.*": sample({"deliverAtMs": FAR_MS + 1}),
+    "POST TOPIC/namedMessage": sample({"deliverAtMs": FAR_MS + 1}, query=_NAMED),
+    "(GET|DELETE) TOPIC/namedMessage": sample(query=_NAMED),
     "DELETE TOPIC/schedule/.*": sample(needs="scheduled_id"),
     ".* TOPIC/(redrive|deadLetters)": sample(topic="failures"),
     "PUT exchanges/.*": sample(exchange="fresh"),

@@ -172,9 +172,13 @@ class SampleTenant:
     async def _make_scheduled_id(self) -> None:
         await self._make("orders")
         async with await self.site.client.create_producer(f"{self.sales}/orders") as producer:
-            made = await producer.send(b"x", deliver_after=3_600_000)
+            made = await producer.send(b"x", deliver_after=3_600_000, schedule_key="timer")
+        self.values["schedule_key"] = "timer"
         self.values["scheduled_id"] = str(made)
         self.values["scheduled_fields"] = {x.name: getattr(made, x.name) for x in fields(made)}
+
+    async def _make_schedule_key(self) -> None:
+        await self._make("scheduled_id")
 
     async def _make_scheduled_fields(self) -> None:
         await self._make("scheduled_id")

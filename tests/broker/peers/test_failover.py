@@ -35,6 +35,30 @@ async def first_status(asked, target: str):
     return found[-1], [one.waiting for one in found[:-1]]
 
 
+async def test_a_client_of_both_sites_keeps_its_named_messages_through_a_failover():
+    async with (
+        sites("east", "west") as (east, west),
+        Client(f"{east.url};{west.url}", site_switch_seconds=0) as client,
+    ):
+        await replicate(east)
+        await east.admin.topics.create("t", 3)
+        producer = await client.create_producer("t")
+        for name in ("replaced", "moved", "cancelled"):
+            await producer.send(b"", None, "a", deliver_after=3_600, schedule_key=name)
+
+        await fail_over(east, "west")
+        assert (await producer.cancel(schedule_key="cancelled")).name == "CANCELLED"
+        assert (await producer.reschedule(schedule_key="moved", deliver_after=60)).name == "MOVED"
+        await producer.send(b"new", None, "b", deliver_after=3_600, schedule_key="replaced")
+
+        async def waiting(site):
+            page = await site.admin.schedule.list("t")
+            return sorted((one.schedule_key, one.key) for one in page.messages)
+
+        assert await waiting(west) == [("moved", "a"), ("replaced", "b")]
+        await eventually(lambda: waiting(east), await waiting(west))
+
+
 async def test_planned_failovers_under_load_lose_repeat_and_reorder_nothing():
     async with (
         sites("east", "west") as (east, west),

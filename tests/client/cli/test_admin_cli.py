@@ -205,6 +205,26 @@ def test_what_is_scheduled_is_listed_cancelled_and_moved(shell: Shell, url: str)
     assert (unknown.exit_code, unknown.stdout) == (1, "unknown\n")
 
 
+def test_a_named_message_is_replaced_found_moved_and_cancelled(shell: Shell, url: str) -> None:
+    def run(*arguments: str):
+        return CliRunner().invoke(app, [*arguments, "--url", url])
+
+    named = "produce", "orders", "--schedule-key", "order-17", "-m"
+    for text in ("old", "newer"):
+        assert run(*named, text, "--deliver", "2h").exit_code == 0
+    assert "but no delay" in str(run(*named, "x").exception)
+    assert "names one message" in str(run(*named, "x", "-m", "y", "--deliver", "2h").exception)
+
+    assert shell.json("schedule list orders") == [shell.json("schedule find orders order-17")]
+    assert "order-17" in shell.text("schedule list orders")
+    assert shell.text("schedule move orders --named order-17 2020-01-31 --yes") == "moved\n"
+    received = json.loads(run("read", "orders", "-n", "1", "--json").stdout)
+    assert (received["data"], received["schedule_key"]) == ("newer", "order-17")
+    late = shell.run("schedule cancel orders --named order-17 --yes")
+    assert (late.exit_code, late.stdout) == (1, "delivered\n")
+    assert "no message named 'order-17'" in str(shell.error("schedule find orders order-17"))
+
+
 def test_space_is_explained(shell: Shell, url: str) -> None:
     publish(url, "orders", b"x")
     shell.text("subscriptions create orders s --at earliest")

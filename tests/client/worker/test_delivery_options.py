@@ -38,6 +38,21 @@ def test_results_are_delayed_and_keep_their_options(url, client, topic):
     assert message.entry.view.expires_after_ms(message.index) == 3_600_000
 
 
+def test_a_named_result_replaces_the_waiting_one(url, client, topic):
+    app, output = App(), f"{topic}-out"
+
+    @app.function(topic, "s", output=output)
+    def remind(text: str):
+        return Output(text, deliver_at=DUE, schedule_key="order-17")
+
+    send_one(client, topic, b"first")
+    send_one(client, topic, b"the second")
+    drain(app, url, (topic, "s"))
+
+    (waiting,) = client.admin.schedule.list(output).messages
+    assert (waiting.schedule_key, waiting.data_bytes) == ("order-17", len("the second"))
+
+
 @pytest.mark.parametrize(
     ("outputs", "problem"),
     [

@@ -28,6 +28,7 @@ from tests.lifecycle.steps import (  # noqa: F401
     rocketmq,
     schemas,
     skipping,
+    timers,
     topics,
     transactions,
     undecided,

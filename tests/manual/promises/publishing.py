@@ -9,6 +9,9 @@ PROMISES = {
             "a_clock_that_goes_back_fires_nothing_twice_and_nothing_early"
         ),
         "The result says what happened": CERTAIN,
+        "in whichever partition": (
+            "client/resizing/schedule_keys::a_send_replaces_in_other_partitions_through_resizes"
+        ),
     },
     "cookbook/http.md": {
         "stores only what is missing": (

@@ -51,6 +51,7 @@ class MessageOptions(_Model):
     event_time_ms: Count = 0
     time_to_live_ms: Count = 0
     priority: Count = 0
+    schedule_key: str | None = None
 
     def message(self, payload: bytes, properties: dict[str, str] | None) -> OutgoingMessage:
         return values.outgoing_message(
@@ -64,6 +65,7 @@ class MessageOptions(_Model):
             event_time_ms=self.event_time_ms,
             time_to_live_ms=self.time_to_live_ms,
             priority=self.priority,
+            schedule_key=self.schedule_key,
         )
 
 
@@ -165,6 +167,7 @@ class LeasedMessage(_Model):
     ordering_key: str | None = None
     properties: dict[str, str]
     tag: str | None = None
+    schedule_key: str | None = None
     publish_time_ms: int
     event_time_ms: int | None = None
     redelivery_count: int
@@ -234,6 +237,7 @@ def _leased(message: values.ReceivedMessage) -> LeasedMessage:
         ordering_key=message.ordering_key,
         properties=message.properties,
         tag=message.tag,
+        schedule_key=message.schedule_key,
         publish_time_ms=message.publish_time_ms,
         event_time_ms=message.event_time_ms or None,
         redelivery_count=message.redelivery_count,

@@ -471,6 +471,7 @@ class Scheduled(Model):
     publish_time_ms: int
     size_bytes: int
     key: str | None = None
+    schedule_key: str | None = None
 
 
 class Schedule(Model):

@@ -9,10 +9,20 @@ from pydantic import Field
 from broker.protocols.http.rest.models import Count, Due, Model, Outcome, Schedule, Scheduled
 from broker.protocols.http.rest.route import Call, RouteTable
 from broker.service.administration import operations as ops
+from magnetar.abridge import quoted
+from magnetar.admin.schedule_values import ScheduledMessage
+from magnetar.errors import MessageNotFound
 from magnetar.scheduled_id import ScheduledId
 
 ROUTES: Final = RouteTable()
 SCHEDULE: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/schedule"
+NAMED: Final = "/admin/v2/{domain}/{tenant}/{namespace}/{topic}/namedMessage"
+
+
+class Name(Model):
+    """The name of a delayed message. A path could not hold every name, such as `..`."""
+
+    schedule_key: str
 
 
 class Window(Model):
@@ -34,19 +44,18 @@ async def _list(call: Call) -> Schedule:
         page_size=call.query.page_size,
         page=call.query.page,
     )
-    return Schedule(
-        messages=[
-            Scheduled(
-                scheduled_id=str(one.scheduled_id),
-                deliver_at_ms=one.deliver_at_ms,
-                producer_name=one.producer_name,
-                publish_time_ms=one.publish_timestamp,
-                size_bytes=one.data_bytes,
-                key=one.key,
-            )
-            for one in found.messages
-        ],
-        next_page=found.next_page,
+    return Schedule(messages=[*map(_shown, found.messages)], next_page=found.next_page)
+
+
+def _shown(one: ScheduledMessage) -> Scheduled:
+    return Scheduled(
+        scheduled_id=str(one.scheduled_id),
+        deliver_at_ms=one.deliver_at_ms,
+        producer_name=one.producer_name,
+        publish_time_ms=one.publish_timestamp,
+        size_bytes=one.data_bytes,
+        key=one.key,
+        schedule_key=one.schedule_key,
     )
 
 
@@ -64,5 +73,30 @@ async def _move(call: Call) -> Outcome:
     """Change the delivery time of a delayed message."""
     done = await call.administration.schedule.move(
         call.topic, ScheduledId.parse(call.path["scheduled"]), call.body.deliver_at_ms
+    )
+    return Outcome(outcome=done.value)
+
+
+@ROUTES.add("GET", NAMED, ops.Schedule.find, query=Name)
+async def _find(call: Call) -> Scheduled:
+    """Find the waiting message that has a name."""
+    key = call.query.schedule_key
+    if (found := await call.administration.schedule.find(call.topic, key)) is None:
+        raise MessageNotFound(f"no message named {quoted(key)} is waiting in {call.topic}")
+    return _shown(found)
+
+
+@ROUTES.add("DELETE", NAMED, ops.Schedule.cancel_named, query=Name)
+async def _cancel_named(call: Call) -> Outcome:
+    """Cancel the delayed message that has a name."""
+    done = await call.administration.schedule.cancel_named(call.topic, call.query.schedule_key)
+    return Outcome(outcome=done.value)
+
+
+@ROUTES.add("POST", NAMED, ops.Schedule.move_named, query=Name, body=Due)
+async def _move_named(call: Call) -> Outcome:
+    """Change the delivery time of the delayed message that has a name."""
+    done = await call.administration.schedule.move_named(
+        call.topic, call.query.schedule_key, call.body.deliver_at_ms
     )
     return Outcome(outcome=done.value)

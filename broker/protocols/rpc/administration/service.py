@@ -32,6 +32,7 @@ from broker.protocols.rpc.administration.operation_calls import OperationCalls
 from broker.protocols.rpc.administration.permission_calls import PermissionCalls
 from broker.protocols.rpc.administration.queue_list_calls import QueueListCalls
 from broker.protocols.rpc.administration.resource_calls import ResourceCalls
+from broker.protocols.rpc.administration.schedule_key_calls import ScheduleKeyCalls
 from broker.protocols.rpc.administration.schema_calls import SchemaCalls
 from broker.protocols.rpc.administration.serves import OPERATIONS
 from broker.protocols.rpc.administration.tenant_calls import TenantCalls
@@ -76,6 +77,7 @@ CALL_GROUPS = (
     GroupInspectionCalls,
     TransactionCalls,
     HalfMessageCalls,
+    ScheduleKeyCalls,
 )
 """Each RPC is handled by the method of the same name in one of these classes."""
 

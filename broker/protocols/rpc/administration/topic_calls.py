@@ -379,14 +379,39 @@ class TopicCalls:
     async def MoveScheduled(
         self, request: pb.MoveScheduledRequest, reply: pb.ScheduleOutcomeReply
     ) -> None:
-        at_ms = request.deliver_at_ms
-        if request.deliver_after_ms:
-            at_ms = min(self._clock.wall_ms() + request.deliver_after_ms, MAX_INT64)
         reply.outcome = _outcome(
             await self._for(request).schedule.move(
-                request.topic, scheduled_id_of(request.scheduled_id), at_ms
+                request.topic, scheduled_id_of(request.scheduled_id), self._due_ms(request)
             )
         )
+
+    @serves(ops.Schedule.find)
+    async def FindScheduled(
+        self, request: pb.ScheduleKeyRequest, reply: pb.ListScheduledReply
+    ) -> None:
+        if found := await self._api.schedule.find(request.topic, request.schedule_key):
+            fill(reply.messages.add(), found)
+
+    @serves(ops.Schedule.cancel_named)
+    async def CancelNamed(
+        self, request: pb.ScheduleKeyRequest, reply: pb.ScheduleOutcomeReply
+    ) -> None:
+        reply.outcome = _outcome(
+            await self._api.schedule.cancel_named(request.topic, request.schedule_key)
+        )
+
+    @serves(ops.Schedule.move_named)
+    async def MoveNamed(self, request: pb.MoveNamedRequest, reply: pb.ScheduleOutcomeReply) -> None:
+        reply.outcome = _outcome(
+            await self._api.schedule.move_named(
+                request.topic, request.schedule_key, self._due_ms(request)
+            )
+        )
+
+    def _due_ms(self, request: pb.MoveScheduledRequest | pb.MoveNamedRequest) -> int:
+        if request.deliver_after_ms:
+            return min(self._clock.wall_ms() + request.deliver_after_ms, MAX_INT64)
+        return request.deliver_at_ms
 
 
 def _outcome(outcome: ScheduleOutcome) -> pb.ScheduleOutcome.ValueType:

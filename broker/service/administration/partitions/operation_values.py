@@ -5,12 +5,14 @@ The coordinating broker exchanges them with the owner of each partition.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Protocol
 
 from broker.api.half_messages import Decide, OverduePage
 from broker.api.requests import InitialPosition, Joining, SubscriptionKind
+from broker.api.schedule_keys import Newest
 from broker.service.administration.cluster.inspection import Inspection
 from magnetar.admin.admin import Admin
 from magnetar.admin.schedule_values import ScheduleOutcome
@@ -112,6 +114,13 @@ class HalfMessageOperations(Protocol):
     async def overdue(self, topic: str, page: str) -> OverduePage: ...
 
 
+class ScheduleKeyOperations(Protocol):
+    """The request for schedule keys, at one partition's owner."""
+
+    async def cancel_below(self, topic: str, versions: Mapping[str, int]) -> dict[str, Newest]:
+        """Cancel the keys' messages that have lower versions, and return the others."""
+
+
 class PeerAdministration(Admin):
     """The admin calls that this broker can make to another broker, including broker-only calls."""
 
@@ -121,8 +130,10 @@ class PeerAdministration(Admin):
         operations: PartitionOperations,
         inspection: Inspection,
         half_messages: HalfMessageOperations,
+        schedule_keys: ScheduleKeyOperations,
     ) -> None:
         super().__init__(transport)
         self.operations = operations
         self.inspection = inspection
         self.half_messages = half_messages
+        self.schedule_keys = schedule_keys

@@ -1,5 +1,6 @@
 """Delayed messages.
 
 - `routed`: the operations, which send each call to the topic's owner
+- `keys`: asks all partitions about schedule keys
 - `local`: runs a call on a topic that this broker owns
 """

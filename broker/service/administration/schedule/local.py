@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from broker.api.schedule_keys import Newest
 from broker.service.administration.limits import PAGE_ITEMS, PAGE_ITEMS_MAX
 from broker.service.broker import Broker
 from broker.topic.publishing.message_policies import check_delay
+from broker.topic.schedule.core import State
 from broker.topic.schedule.interface import ScheduledMessage as Waiting
+from broker.topic.schedule.keys.requests import Keyed
 from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome, SchedulePage
 from magnetar.entry import SchedulePlace
 from magnetar.errors import InvalidArgument
@@ -14,7 +19,7 @@ from magnetar.topic import TopicName
 
 
 class LocalSchedule:
-    """Implements `ScheduleOperations` for one topic or partition at a time."""
+    """Implements `ScheduleOperations` and `ScheduleKeyOperations` for one topic or partition."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -47,6 +52,18 @@ class LocalSchedule:
         check_delay(deliver_at_ms - self._broker.clock.wall_ms(), found.policies)
         return ScheduleOutcome((await found.schedule.move(place, deliver_at_ms)).value)
 
+    async def cancel_below(self, topic: str, versions: Mapping[str, int]) -> dict[str, Newest]:
+        owned = await self._broker.existing_topic(topic)
+        found = await owned.publishing.key_versions.cancel_below(versions)
+        partition = TopicName.parse(topic).partition
+        return {key: Newest(one.version, _state(one, partition)) for key, one in found.items()}
+
+
+def _state(one: Keyed, partition: int) -> ScheduledMessage | ScheduleOutcome:
+    if one.message is not None:
+        return _shown(one.message, partition)
+    return ScheduleOutcome.DELIVERED if one.state is State.TAKEN else ScheduleOutcome.CANCELLED
+
 
 def _place(topic: str, scheduled_id: ScheduledId) -> SchedulePlace:
     name = TopicName.parse(topic)
@@ -65,4 +82,5 @@ def _shown(one: Waiting, partition: int) -> ScheduledMessage:
         publish_timestamp=one.publish_time_ms,
         data_bytes=one.size_bytes,
         key=one.key,
+        schedule_key=one.schedule_key,
     )

@@ -58,7 +58,7 @@ class LocalAdministration:
         self.topics = LocalTopics(broker, clock)
         self.subscriptions = LocalSubscriptions(broker, clock)
         self.messages = LocalMessages(broker)
-        self.schedule = LocalSchedule(broker)
+        self.schedule = self.schedule_keys = LocalSchedule(broker)
         self.devices = LocalDevices(broker)
         self.half_messages = LocalHalfMessages(broker)
         self.operations = LocalOperations(broker, store, clock)

@@ -6,14 +6,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from magnetar.abridge import quoted
 from magnetar.cli.admin.arguments import Yes, administration, confirm, scheduled_id
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.options import DEFAULT_URL, ServiceUrl, Topic
 from magnetar.cli.parsing.times import WHEN, due_ms
 from magnetar.cli.printing import dump, plain, size, table, when
+from magnetar.errors import MessageNotFound
+from magnetar.schedule_key import checked_schedule_key
 
 if TYPE_CHECKING:
     from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome
+    from magnetar.scheduled_id import ScheduledId
 
 app = typer.Typer(
     help="List, cancel and reschedule delayed messages.",
@@ -23,9 +27,12 @@ app = typer.Typer(
 Id = Annotated[
     str,
     typer.Argument(
-        metavar="ID", help="Id of the delayed message: scheduled:LEDGER:ENTRY:PARTITION:INDEX."
+        metavar="ID",
+        help="Id of the delayed message, scheduled:LEDGER:ENTRY:PARTITION:INDEX, or with --named"
+        " its schedule key.",
     ),
 ]
+Named = Annotated[bool, typer.Option("--named", help="ID is the message's schedule key.")]
 
 
 @app.command("list")
@@ -61,9 +68,30 @@ def list_scheduled(
             page = some.next_page
             if not page:
                 break
-    if output.structured:
-        dump(output, found)
-        return
+    dump(output, found) if output.structured else _print_table(found)
+
+
+@app.command()
+@with_json_switch
+def find(
+    topic: Topic,
+    schedule_key: Annotated[str, typer.Argument(help="Name with which the message was sent.")],
+    output: OutputFormat = Format.TABLE,
+    url: ServiceUrl = DEFAULT_URL,
+) -> None:
+    """Show the waiting message that has a name. The exit status is 1 if there is none.
+
+    \b
+    magnetar admin schedule find orders order-17
+    """
+    with administration(url) as admin:
+        found = admin.schedule.find(topic, schedule_key)
+    if found is None:
+        raise MessageNotFound(f"no message named {quoted(schedule_key)} is waiting in {topic}")
+    dump(output, found) if output.structured else _print_table([found])
+
+
+def _print_table(found: list[ScheduledMessage]) -> None:
     table(
         (
             {
@@ -71,6 +99,7 @@ def list_scheduled(
                 "due": when(one.deliver_at_ms),
                 "producer": one.producer_name,
                 "key": one.key or "",
+                "schedule key": one.schedule_key or "",
                 "size": size(one.data_bytes),
             }
             for one in found
@@ -93,6 +122,7 @@ def count(topic: Topic, output: OutputFormat = Format.TABLE, url: ServiceUrl = D
 def cancel(
     topic: Topic,
     id: Id,
+    named: Named = False,
     yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -101,11 +131,16 @@ def cancel(
 
     \b
     magnetar admin schedule cancel orders scheduled:9:0:-1:0 --yes
+    magnetar admin schedule cancel orders --named order-17 --yes
     """
-    wanted = scheduled_id(id)
+    wanted = _parsed(id, named)
     confirm(yes, f"cancels {id} of {topic}, which discards 1 message", id)
     with administration(url) as admin:
-        _print_outcome(admin.schedule.cancel(topic, wanted), "cancelled", output)
+        if isinstance(wanted, str):
+            outcome = admin.schedule.cancel_named(topic, wanted)
+        else:
+            outcome = admin.schedule.cancel(topic, wanted)
+    _print_outcome(outcome, "cancelled", output)
 
 
 @app.command()
@@ -114,6 +149,7 @@ def move(
     topic: Topic,
     id: Id,
     to: Annotated[str, typer.Argument(metavar="TIME", help=f"New delivery time: {WHEN}.")],
+    named: Named = False,
     yes: Yes = False,
     output: OutputFormat = Format.TABLE,
     url: ServiceUrl = DEFAULT_URL,
@@ -124,11 +160,19 @@ def move(
     magnetar admin schedule move orders scheduled:9:0:-1:0 2h
     """
     now_ms = due_ms("0s")
-    wanted, at_ms = scheduled_id(id), due_ms(to)
+    wanted, at_ms = _parsed(id, named), due_ms(to)
     if at_ms < now_ms:
         confirm(yes, f"delivers {id} at once, because {to} is in the past", id)
     with administration(url) as admin:
-        _print_outcome(admin.schedule.move(topic, wanted, at_ms), "moved", output)
+        if isinstance(wanted, str):
+            outcome = admin.schedule.move_named(topic, wanted, at_ms)
+        else:
+            outcome = admin.schedule.move(topic, wanted, at_ms)
+    _print_outcome(outcome, "moved", output)
+
+
+def _parsed(text: str, named: bool) -> ScheduledId | str:
+    return checked_schedule_key(text) if named else scheduled_id(text)
 
 
 def _print_outcome(outcome: ScheduleOutcome, wanted: str, output: Format) -> None:

@@ -27,6 +27,7 @@ from magnetar.errors import (
     Unauthorized,
 )
 from magnetar.quantity import span_or_none_ms
+from magnetar.schedule_key import with_schedule_key
 
 if TYPE_CHECKING:
     from magnetar.sync import Client
@@ -156,6 +157,13 @@ def produce(
     deliver: Annotated[
         str, typer.Option(metavar="TIME", help=f"Delay delivery until {WHEN}.")
     ] = "",
+    schedule_key: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="Name of one delayed message, which replaces the waiting message of that name.",
+        ),
+    ] = None,
     ttl_ms: Annotated[
         int,
         typer.Option(
@@ -193,8 +201,14 @@ def produce(
     if key_separator and (key or whole_file):
         raise InvalidArgument("--key-separator cannot be combined with --key or --whole-file")
     separator = os.fsencode(key_separator.replace(r"\t", "\t"))
+    is_one = (len(message) == 1 and not file) if message else (whole_file and len(file or ()) < 2)
+    if schedule_key is not None and not is_one:
+        raise InvalidArgument(
+            "--schedule-key names one message, because each would replace the one before; give one"
+            " -m, or one file with --whole-file"
+        )
     options = {
-        "properties": pairs(property),
+        "properties": with_schedule_key(pairs(property), schedule_key, deliver or None),
         "tag": tag or None,
         "priority": priority,
         "time_to_live": ttl_ms / 1000 or None,

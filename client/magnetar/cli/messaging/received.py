@@ -149,6 +149,7 @@ def _detailed_line(place: Callable[[Any], str], message: Message | StoredMessage
         ("key", decoded_key or message.partition_key),
         ("ordering key", message.ordering_key),
         ("tag", message.tag),
+        ("schedule key", getattr(message, "schedule_key", None)),
         *sorted(message.properties.items()),
     ]
     shown = [f"{escaped(name)}={_word(value)}" for name, value in details if value is not None]
@@ -189,6 +190,7 @@ def _fields(message: Message | StoredMessage) -> dict[str, Any]:
         "redelivery_count": message.redelivery_count,
         "scheduled_id": plain(message.scheduled_id),
         "offset": message.offset,
+        **({"schedule_key": name} if (name := getattr(message, "schedule_key", None)) else {}),
         **({"is_null": True} if message.is_null else {}),
         **({"message_id": None, "deliver_at_ms": due_ms} if due_ms else {}),
         **{name: value for name, value in decoded.items() if value is not None},

@@ -63,6 +63,25 @@ async def test_text_and_binary_payloads_come_back_as_they_were_sent(two, rest):
     assert await two.backlog() == 0
 
 
+async def test_a_named_message_is_replaced_found_moved_and_cancelled(rest):
+    path = "persistent/public/default/orders/namedMessage?scheduleKey=a%2F.."
+    named = {"scheduleKey": "a/..", "deliverAfterMs": 3_600_000}
+    messages = [{"payload": "old"} | named, {"payload": "newer"} | named]
+    assert (await rest("POST", f"{ORDERS}/publish", {"messages": messages}))[0] == 200
+    for wrong in ({"scheduleKey": "a"}, named | {"scheduleKey": ""}):
+        invalid = {"messages": [{"payload": ""} | wrong]}
+        status, reply = await rest("POST", f"{ORDERS}/publish", invalid)
+        assert status // 100 == 4 and "schedule key" in reply["reason"]
+
+    status, found = await rest("GET", path)
+    assert (status, found["scheduleKey"], found["sizeBytes"]) == (200, "a/..", 5)
+    assert await rest("POST", path, {"deliverAtMs": 1}) == (200, {"outcome": "moved"})
+    (got,) = await receive(rest, maxMessages=2)
+    assert (got["payload"], got["scheduleKey"], got["properties"]) == ("newer", "a/..", {})
+    assert await rest("DELETE", path) == (200, {"outcome": "delivered"})
+    assert (await rest("GET", path))[0] == 404
+
+
 async def test_a_raw_body_is_the_payload_and_its_text_stays_out_of_the_headers(two, rest):
     payload, properties = b"\xff" * (3 << 19), {"note": "a\r\nSet-Cookie: é"}
     query = {"key": " k\r\n", "properties": json.dumps(properties)}

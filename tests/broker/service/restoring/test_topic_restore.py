@@ -214,6 +214,24 @@ async def test_delayed_messages_keep_their_cancellations_and_moves(site, is_sort
     assert await backlog(client, "copy") == [b"2", b"3", b"1", b"new"]
 
 
+async def test_names_hold_in_a_restored_partitioned_topic(site):
+    client = site.client
+    await client.admin.topics.create("t", 2)
+    first = await client.create_producer("t-partition-0")
+    for name in ("replaced", "cancelled", "replaced"):
+        await first.send(b"", deliver_after=3_600, schedule_key=name)
+    await back_up(client)
+
+    await restored(client, "t", new_topic="copy")
+    second = await client.create_producer("copy-partition-1")
+    assert await second.cancel(schedule_key="cancelled") is ScheduleOutcome.CANCELLED
+    new = await second.send(b"", deliver_after=3_600, schedule_key="replaced")
+
+    waiting = (await client.admin.schedule.list("copy")).messages
+    assert [one.scheduled_id for one in waiting] == [new]
+    assert await client.admin.schedule.count("t") == 2
+
+
 @pytest.mark.parametrize("is_trimmed", [False, True])
 async def test_compacted_values_are_read_once(site, is_trimmed):
     client = site.client

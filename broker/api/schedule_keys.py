@@ -1,0 +1,38 @@
+"""What a topic's partitions ask each other about schedule keys (N4)."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final, NamedTuple
+
+from magnetar.admin.schedule_values import ScheduledMessage, ScheduleOutcome
+
+KEYS_PER_STEP: Final = 1_000
+ONLY_FIND: Final = 0
+"""No version is below this one, so a step cancels nothing."""
+
+
+class Newest(NamedTuple):
+    """The last message that a partition got with a key."""
+
+    version: int
+    state: ScheduledMessage | ScheduleOutcome
+    """The message while it waits, and then DELIVERED or CANCELLED."""
+
+
+type CancelOlder = Callable[[str, Mapping[str, int]], Awaitable[Mapping[str, int]]]
+"""Takes a partition and the versions of its keys, and cancels older messages in the others.
+
+It returns the highest version of each key for which another partition has a newer message.
+"""
+
+
+async def _alone(_partition: str, _versions: Mapping[str, int]) -> Mapping[str, int]:
+    return {}
+
+
+class OtherPartitions:
+    """Lets a topic call the administration, which is assembled later than the topics' context."""
+
+    def __init__(self) -> None:
+        self.cancel_older: CancelOlder = _alone
