@@ -19,7 +19,6 @@ Modules, in reading order:
 - `interfaces`: finds this machine's addresses
 - `folder_identity`: detects that a standalone's folder was put back from a copy
 - `waiting`: waits for the metadata store at startup
-- `logs`: configures logging
 - `metadata_http`: the HTTP port of the metadata server
 - `cluster_commands`: the commands that initialize the metadata and set its ACLs
 - `local`: clusters of processes on one machine

@@ -241,3 +241,38 @@ groups:
         annotations:
           summary: "Messages of {{ $labels.namespace }} were removed before {{ $labels.peer }} got them"
           page: docs/operating/troubleshooting.md#replication-lags
+
+      # The average also finds a process that is killed again after each restart.
+      - alert: MagnetarWorkerProcessDown
+        expr: avg_over_time(magnetar_worker_process_up[2m]) < 0.75
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "Process {{ $labels.process }} of {{ $labels.instance }} is dead or blocked"
+          page: docs/operating/workers.md#watch
+
+      - alert: MagnetarWorkerStuck
+        expr: magnetar_worker_stuck_calls > 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "A call of {{ $labels.handler }} at {{ $labels.instance }} does not return"
+          page: docs/operating/workers.md#watch
+
+      - alert: MagnetarWorkerDisconnected
+        expr: magnetar_worker_connected == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.handler }} at {{ $labels.instance }} is not connected"
+          page: docs/operating/workers.md#watch
+
+      - alert: MagnetarWorkerFailing
+        expr: >-
+          sum by (job, handler, subscription) (rate(magnetar_worker_failed_total[5m]))
+          > 0.1 * sum by (job, handler, subscription) (rate(magnetar_worker_call_duration_seconds_count[5m]))
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "More than a tenth of the calls of {{ $labels.handler }} fail"
+          page: docs/operating/workers.md#watch

@@ -13,3 +13,7 @@ scrape_configs:
   - job_name: magnetar-bookies
     static_configs:
       - targets: ["10.0.0.1:8000", "10.0.0.2:8000", "10.0.0.3:8000"]
+  # One target for each `magnetar worker --http-port`. Remove this job if you run no workers.
+  - job_name: magnetar-workers
+    static_configs:
+      - targets: ["10.0.1.1:8300", "10.0.1.2:8300"]

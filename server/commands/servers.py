@@ -11,7 +11,7 @@ import typer
 
 from magnetar.cli.formats import Format, OutputFormat, with_json_switch
 from magnetar.cli.operating.option_groups import with_options
-from magnetar.cli.options import LogFormat, LogLevel
+from magnetar.cli.options import LogFormat, LogLevel, LogStyle
 from magnetar.cli.parsing.option_sources import ServerCommand, variables_of
 from magnetar.cli.parsing.settings_file import use_file
 from magnetar.cli.parsing.units import in_unit
@@ -137,15 +137,6 @@ Level = Annotated[
         help="Write log records of this level and above to stderr.",
     ),
 ]
-LogStyle = Annotated[
-    LogFormat,
-    typer.Option(
-        "--log-format",
-        envvar="MAGNETAR_LOG_FORMAT",
-        case_sensitive=False,
-        help="Write each log record as a line of text, or as a JSON object.",
-    ),
-]
 ConfigFile = Annotated[
     Path | None,
     typer.Option(
@@ -193,7 +184,7 @@ def _prepare_process(log_level: LogLevel, log_format: LogFormat) -> None:
     long as the process. `server.process` enables collection again once the server is running.
     """
     require_libraries()
-    from server.logs import configure_logging
+    from magnetar.cli.logs import configure_logging
 
     configure_logging(log_level, log_format=log_format)
     gc.disable()

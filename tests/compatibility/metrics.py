@@ -1,4 +1,4 @@
-"""Collects the names and labels of the metrics that a cluster exports."""
+"""Collects the names and labels of the metrics that a cluster and a worker export."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from server.local.ports import free_port
 from server.security import Security
 from tests.broker.protocols.kafka.raw import connected
 from tests.broker.topic.replication.clusters import clusters
+from tests.deploy.worker import worker_on
 from tests.support.waiting import eventually
 
 LOOPBACK = "127.0.0.1"
@@ -47,9 +48,11 @@ async def metrics(folder: Path) -> dict[str, list[str]]:
         await consumer.acknowledge(await consumer.receive(10_000))
         await _commit_for_a_group(client, kafka)
         await _replicate(cluster, client, addresses[4])
+        worker = Address(LOOPBACK, free_port())
+        await enter(worker_on(f"magnetar://{addresses[4]}", "t", worker.port))
         found: dict[str, list[str]] = {}
         async with aiohttp.ClientSession() as http:
-            for address in addresses[1::2]:
+            for address in (*addresses[1::2], worker):
                 async with http.get(f"http://{address}/metrics") as response:
                     for family in text_string_to_metric_families(await response.text()):
                         for sample in family.samples:

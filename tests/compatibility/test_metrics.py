@@ -31,7 +31,21 @@ def test_the_page_lists_exactly_the_metrics_that_exist(
             expected[name + ending] = sorted(labels + more)
 
     assert expected == {
-        name: labels for name, labels in cluster_metrics.items() if not name.startswith("process_")
+        name: labels
+        for name, labels in cluster_metrics.items()
+        if not name.startswith(("process_", "magnetar_worker_"))
+    }
+
+
+def test_the_page_on_workers_lists_their_metrics(cluster_metrics: dict[str, list[str]]) -> None:
+    page = (REPOSITORY / "docs/operating/workers.md").read_text()
+    table = page.partition("| `magnetar_worker_` |")[2].partition("\n\n")[0]
+    first_cells = "".join(re.findall(r"^\|(.*?)\|", table, re.MULTILINE))
+
+    assert {*re.findall(r"`(\w+)`", first_cells)} == {
+        re.sub(r"^magnetar_worker_|_(bucket|count|sum)$", "", name)
+        for name in cluster_metrics
+        if name.startswith("magnetar_worker_")
     }
 
 

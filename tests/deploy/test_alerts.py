@@ -22,6 +22,8 @@ OFFLOAD = "magnetar_broker_offload_%s_topics"
 DROPS = {"ReplicationDropsMessages"}
 TURN = "magnetar_event_loop_longest_turn_seconds"
 BACKUP = "magnetar_broker_backup_%s"
+WORKER = 'magnetar_worker_%s{instance="w",process="0",handler="bill"}'
+CALLS = {WORKER % "call_duration_seconds_count": "0+100x60"}
 
 
 def cluster(brokers=(ALWAYS,) * 2, bookies=(ALWAYS,) * 3):
@@ -78,6 +80,29 @@ SITUATIONS = {
     "more drops": (cluster() | {DISCARDED: "2x55 7x4"}, DROPS),
     "drops before the first scrape": (cluster() | {DISCARDED: "_x55 7x5"}, DROPS),
     "old drops after a gap in scrapes": (cluster() | {DISCARDED: "7x20 _x35 7x4"}, set()),
+    "a worker is gone": (cluster() | {'up{job="magnetar-workers"}': "1x50 0x10"}, {"ProcessDown"}),
+    "a worker's process is blocked": (
+        cluster() | {WORKER % "process_up": "1x50 0x10"},
+        {"WorkerProcessDown"},
+    ),
+    "a worker's process is killed again and again": (
+        cluster() | {WORKER % "process_up": "1x40" + " 0 1" * 10},
+        {"WorkerProcessDown"},
+    ),
+    "a worker's process restarts": (
+        cluster() | {WORKER % "process_up": "1x57 0 1 1", WORKER % "connected": "1x57 0 0 1"},
+        set(),
+    ),
+    "a call is stuck": (cluster() | {WORKER % "stuck_calls": "0x55 1x5"}, {"WorkerStuck"}),
+    "a handler is cut off": (
+        cluster() | {WORKER % "connected": "1x50 0x10"},
+        {"WorkerDisconnected"},
+    ),
+    "few calls fail": (cluster() | CALLS | {WORKER % "failed_total": "0+5x60"}, set()),
+    "many calls fail": (
+        cluster() | CALLS | {WORKER % "failed_total": "0+20x60"},
+        {"WorkerFailing"},
+    ),
 }
 
 

@@ -19,6 +19,7 @@ from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import start, stop
 from tests.deploy.dashboards import DEPLOY, dashboard_queries
+from tests.deploy.worker import worker_on
 from tests.programs import needs
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300), needs("prometheus")]
@@ -34,16 +35,16 @@ PULSAR_QUERIES = (
 """Of the kinds that Pulsar's dashboards make."""
 
 
-def configuration(cluster: ProcessCluster) -> str:
+def configuration(cluster: ProcessCluster, worker_port: int) -> str:
     shipped = yaml.safe_load((DEPLOY / "prometheus/prometheus.yml").read_text())
     shipped["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
     shipped["rule_files"] = [str(DEPLOY / "prometheus" / name) for name in shipped["rule_files"]]
-    for job, names in zip(
-        shipped["scrape_configs"], (cluster.broker_names, cluster.bookie_names), strict=True
-    ):
-        job["static_configs"] = [
-            {"targets": [f"{LOOPBACK}:{cluster.admin_ports[name]}" for name in names]}
-        ]
+    servers = [
+        [cluster.admin_ports[name] for name in names]
+        for names in (cluster.broker_names, cluster.bookie_names)
+    ]
+    for job, ports in zip(shipped["scrape_configs"], (*servers, [worker_port]), strict=True):
+        job["static_configs"] = [{"targets": [f"{LOOPBACK}:{port}" for port in ports]}]
     return yaml.safe_dump(shipped)
 
 
@@ -87,12 +88,12 @@ async def without_data(
 
 
 async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> None:
-    address = f"{LOOPBACK}:{free_port()}"
+    address, worker_port = f"{LOOPBACK}:{free_port()}", free_port()
     wanted = [*dashboard_queries(), *PULSAR_QUERIES, 'ALERTS{alertname="MagnetarRateLimitReached"}']
     with ProcessCluster(
         tmp_path / "cluster", brokers=1, kafka=True, broker_options=["--set", "metrics.topics=10"]
     ) as cluster:
-        (tmp_path / "prometheus.yml").write_text(configuration(cluster))
+        (tmp_path / "prometheus.yml").write_text(configuration(cluster, worker_port))
         prometheus = start(
             "prometheus",
             [
@@ -108,6 +109,7 @@ async def test_every_panel_has_data_and_every_rule_evaluates(tmp_path: Path) -> 
             prometheus.wait_until_ready("ready to receive web requests")
             async with (
                 Client(cluster.service_url) as client,
+                worker_on(cluster.service_url, "cold", worker_port),
                 aiohttp.ClientSession(f"http://{address}") as http,
             ):
                 with closing(group_member(cluster)) as member:

@@ -10,6 +10,7 @@ import pytest
 from typer.main import get_command
 
 from magnetar.cli.app import app
+from magnetar.handlers.handling import STOP_TIMEOUT_S
 
 UNITS = Path(__file__).parents[2] / "deploy/systemd"
 ENVIRONMENT = {"MAGNETAR_BROKER_ID": "broker1", "MAGNETAR_BOOKIE_ID": "bookie1"}
@@ -43,3 +44,19 @@ def test_a_broker_starts_after_a_shared_folder_is_mounted_and_may_write_to_it():
 
         assert re.search(r"^After=.*remote-fs\.target", unit, re.MULTILINE)
         assert not re.search(r"^(Requires|ProtectSystem|ReadOnly|Dynamic)", unit, re.MULTILINE)
+
+
+def test_the_workers_unit_runs_with_the_settings_of_its_page():
+    page = (UNITS.parents[1] / "docs/operating/workers.md").read_text()
+    settings = dict(re.findall(r"^(WORKER_\w+)=(.*)", page, re.MULTILINE))
+    unit = (UNITS / "magnetar-worker@.service").read_text()
+    line = Template(re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1]).substitute(settings)
+    _, name, *arguments = line.split()
+    root = get_command(app)
+    context = root.make_context("magnetar", [name])
+
+    options = root.get_command(context, name).make_context(name, arguments, parent=context).params
+
+    assert options["target"] == "shop.worker:app"
+    assert f':{options["http_port"]}"' in (UNITS.parent / "prometheus/prometheus.yml").read_text()
+    assert int(re.search(r"^TimeoutStopSec=(\d+)", unit, re.MULTILINE)[1]) > STOP_TIMEOUT_S

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 
 from magnetar import Client, request_id
+from magnetar.cli.logs import configure_logging
 from magnetar.cli.options import LogFormat, LogLevel
 from server.local.ports import free_port
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import start, stop
-from server.logs import configure_logging
 from tests.server.observed import standalone
 
 RUN_LIMIT_S = 60.0

@@ -14,6 +14,7 @@ Heavy modules are imported only when a command runs, so that `--help` and comple
 - `credentials`: the global authentication options.
 - `new_password`: reads the password that a command is to set.
 - `options`: options that several commands share.
+- `logs`: the text and JSON logs of servers and workers.
 - `parsing`: parsers for option values and the settings file.
 - `connected`: creates a command's client, and suggests corrections for misspelt topic names.
 - `help_pages`: groups the commands in `--help`, and hides the usual variables.

@@ -56,10 +56,21 @@ TIMEOUT_S = 10.0
 
 
 class LogFormat(StrEnum):
-    """The format of a server's log."""
+    """The format of the log of a server or a worker."""
 
     TEXT = "text"
     JSON = "json"
+
+
+LogStyle = Annotated[
+    LogFormat,
+    typer.Option(
+        "--log-format",
+        envvar="MAGNETAR_LOG_FORMAT",
+        case_sensitive=False,
+        help="Write each log record as a line of text, or as a JSON object.",
+    ),
+]
 
 
 class LogLevel(StrEnum):

@@ -7,6 +7,7 @@
 - `outputs`: publishes the results of a function.
 - `exactly_once`: commits results together with the acknowledgements of their inputs.
 - `selection`: chooses the handlers of one run, and their consumers' names.
+- `reports`: what a process reports of itself, and how its supervisor asks for it.
 - `monitoring`: the health and metrics pages of a worker.
 - `processes`: runs several worker processes.
 """

@@ -17,6 +17,7 @@ from magnetar.schema import AvroSchema, JsonSchema, StringSchema
 from magnetar.sending.producer_core import ProducerCore
 from magnetar.testing import wait_until_drained
 from magnetar.worker.monitoring import page
+from magnetar.worker.reports import report_of
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import Job, drain
 from tests.support.waiting import eventually
@@ -290,17 +291,19 @@ def test_an_ended_consumer_shows_in_the_pages_and_is_raised(url, client, topic):
     app.on(topic, 'a"b')(lambda _: None)
     send(client, topic, 3)
 
+    async def get(path):
+        report = await report_of(app)
+        return page(path, lambda: [report])
+
     async def run():
         async with app.running(url) as own:
             await wait_until_drained(own, topic, 'a"b')
-            assert (await page(app, "/readyz"))[0] == 200
-            labels = f'{{handler="<lambda>",subscription="a\\"b",topics="{topic}"}}'
-            assert (
-                f"magnetar_worker_handled_total{labels} 3.0\n" in (await page(app, "/metrics"))[1]
-            )
+            assert (await get("/readyz"))[0] == 200
+            labels = f'{{handler="<lambda>",process="0",subscription="a\\"b",topics="{topic}"}}'
+            assert f"magnetar_worker_handled_total{labels} 3.0\n" in (await get("/metrics"))[1]
             await own.admin.subscriptions.delete(topic, 'a"b', force=True)
             await asyncio.gather(app._listeners[0][1].finished(), return_exceptions=True)
-            assert (await page(app, "/readyz"))[0] == 503
+            assert (await get("/readyz"))[0] == 503
 
     with pytest.raises(MagnetarError, match="subscription"):
         asyncio.run(run())

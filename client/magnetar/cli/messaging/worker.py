@@ -5,19 +5,22 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from magnetar.cli.options import DEFAULT_URL, LogLevel, ServiceUrl
+from magnetar.cli.options import DEFAULT_URL, LogFormat, LogLevel, LogStyle, ServiceUrl
 from magnetar.cli.parsing.host_names import only_host_names
 from magnetar.cli.saved_contexts import URL_VARIABLE
 from magnetar.errors import InvalidArgument, MagnetarError
 
 if TYPE_CHECKING:
     from magnetar.worker.app import App
+    from magnetar.worker.monitoring import Source
 
 _log = logging.getLogger("magnetar.worker")
 
@@ -43,7 +46,7 @@ def worker(
         typer.Option(
             min=0,
             max=65535,
-            help="Port for /healthz, /readyz and /metrics; further processes use the next ports.",
+            help="Port for /healthz, /readyz and /metrics, which cover all processes.",
         ),
     ] = None,
     host: Annotated[str, typer.Option(help="Interface for --http-port.")] = "127.0.0.1",
@@ -59,6 +62,7 @@ def worker(
     log_level: Annotated[
         LogLevel, typer.Option(help="Log level, unless the app configures logging itself.")
     ] = LogLevel.INFO,
+    log_format: LogStyle = LogFormat.TEXT,
     url: ServiceUrl = DEFAULT_URL,
 ) -> None:
     """Run the handlers of an app. SIGTERM or Ctrl-C lets running handlers finish.
@@ -76,34 +80,40 @@ def worker(
     """
     import asyncio
 
+    from magnetar.cli.logs import configure_worker_logging
     from magnetar.handlers.sigterm import sigterm_event
     from magnetar.runtime.clock import SystemClock
     from magnetar.worker.processes import (
         STOPPED_STATUS,
         exit_despite_handlers,
-        own_index,
+        own_place,
         supervise,
     )
+    from magnetar.worker.reports import Reporter, answer, report_of
 
-    index = own_index()
-    if index is None and processes > 1:
-        _set_up_logging(log_level)
-        raise typer.Exit(asyncio.run(supervise(processes, SystemClock())))
+    pages = partial(_pages, host=host, port=http_port, names=allowed_host or ())
+
+    async def run_all() -> int:
+        reporters = [Reporter() for _ in range(processes)]
+        with pages([one.report for one in reporters]):
+            return await supervise(reporters, SystemClock())
+
+    place = own_place()
+    if place is None and processes > 1:
+        configure_worker_logging(log_level, log_format)
+        raise typer.Exit(asyncio.run(run_all()))
     os.environ[URL_VARIABLE] = url  # also for the clients that the app creates itself
     app = _load(target)
-    _set_up_logging(log_level)
+    configure_worker_logging(log_level, log_format)
 
     async def run() -> bool:
         with sigterm_event(asyncio.get_running_loop()) as stop, ExitStack() as stack:
-            if http_port is not None:
-                # prometheus_client reads its variables when imported, and the app may set them.
-                from magnetar.worker.monitoring import serving
-
-                port = stack.enter_context(
-                    serving(app, host, http_port and http_port + (index or 0), allowed_host or ())
-                )
-                _log.info("health and metrics are at %s:%d", host, port)
-            _log.info("running %s at %s", target, url)
+            if place is None:
+                stack.enter_context(pages([partial(report_of, app)]))
+            else:
+                app._process_index = place.number
+                stack.callback(asyncio.create_task(answer(app, place.supervisor)).cancel)
+            _log.info("running %s at %s", f"{target} {app._version}".strip(), url)
             await app.run(url, concurrency=concurrency)
         return stop.is_set()
 
@@ -114,14 +124,23 @@ def worker(
     finally:
         exit_despite_handlers()
     _log.info("stopped")
-    if signalled and index is not None:
+    if signalled and place is not None:
         raise typer.Exit(STOPPED_STATUS)
 
 
-def _set_up_logging(level: LogLevel) -> None:
-    logging.basicConfig(
-        level=level.name, format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
-    )
+@contextmanager
+def _pages(
+    sources: Sequence[Source], host: str, port: int | None, names: Sequence[str]
+) -> Iterator[None]:
+    if port is None:
+        yield
+        return
+    # prometheus_client reads its variables when imported, and the app may set them.
+    from magnetar.worker.monitoring import serving
+
+    with serving(sources, host, port, names) as bound:
+        _log.info("health and metrics are at %s:%d", host, bound)
+        yield
 
 
 def _load(target: str) -> App:

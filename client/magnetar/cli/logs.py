@@ -1,9 +1,10 @@
-"""Configures a server's log, which goes to stderr as text or JSON."""
+"""Configures the log of a server or a worker, which goes to stderr as text or JSON."""
 
 from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 import time
 from typing import Final, TextIO
@@ -43,11 +44,15 @@ class _Text(logging.Formatter):
 
 
 class _Json(logging.Formatter):
+    def __init__(self, **common: object) -> None:
+        super().__init__()
+        self._common = common
+
     def format(self, record: logging.LogRecord) -> str:
         fields = {name: value for name, value in _fields(record).items() if value != ""}
         if record.exc_info:
             fields["exception"] = self.formatException(record.exc_info)
-        return json.dumps(fields, default=str)
+        return json.dumps(self._common | fields, default=str)
 
 
 def configure_logging(
@@ -61,3 +66,15 @@ def configure_logging(
         logging.getLogger(name).setLevel(
             logging.WARNING if level is LogLevel.INFO else logging.NOTSET
         )
+
+
+def configure_worker_logging(level: LogLevel, log_format: LogFormat) -> None:
+    """Configure the root logger, unless the app has. Records name their process by its id."""
+    handler = logging.StreamHandler()
+    if log_format is LogFormat.JSON:
+        handler.setFormatter(_Json(pid=os.getpid()))
+    logging.basicConfig(
+        level=level.name,
+        handlers=[handler],
+        format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s",
+    )
