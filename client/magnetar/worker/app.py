@@ -8,7 +8,7 @@ import re
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
-from typing import Unpack
+from typing import TYPE_CHECKING, Unpack
 
 from magnetar.argument_range import check_range
 from magnetar.client import Client
@@ -33,6 +33,9 @@ from magnetar.worker.options import (
 from magnetar.worker.outputs import Outputs, Publisher, check_persistent
 from magnetar.worker.selection import chosen_bindings, in_process
 from magnetar.worker.signatures import name_of, result_schema_of, signature_of
+
+if TYPE_CHECKING:
+    from magnetar.worker.cron import Job, Ticker
 
 
 class App:
@@ -70,6 +73,9 @@ class App:
         """The number of this process among those of `magnetar worker --processes`."""
         self._client_factory = client_factory
         self._bindings: list[Binding] = []
+        self._jobs: dict[int, Job] = {}
+        """The cron jobs, by the `id` of their handlers. Other handlers need not be hashable."""
+        self._tickers: dict[int, Ticker] = {}
         self._start_hooks: list[Callable[[], object]] = []
         self._stop_hooks: list[Callable[[], object]] = []
         self._client: Client | None = None
@@ -173,6 +179,56 @@ class App:
                 check_persistent(one)
         outputs = Outputs(name.full, output_schema, timeout_s if exactly_once else None)
         return self._binder(topics, subscription, defaults | options, outputs)
+
+    def cron[Function: Callable[..., object]](
+        self,
+        expression: str,
+        *,
+        zone: str = "UTC",
+        topic: str | None = None,
+        **options: Unpack[HandlerOptions],
+    ) -> Callable[[Function], Function]:
+        """Return a decorator that makes a function a recurring job.
+
+        Each tick is one message, which one of the app's workers handles, with the retries of `on`.
+        The ticks that pass while no worker runs become one. The function takes no argument, or the
+        tick's time as a `datetime` in the zone.
+
+        Args:
+            expression: Minute, hour, day of month, month and day of week, as in Debian's cron. A
+                sixth field in front of them gives the second.
+            zone: The time zone, such as `Europe/Paris`.
+            topic: The topic of the job's ticks, which identifies the job in the cluster. The
+                default is `cron-MODULE.FUNCTION`.
+            **options: As for `on`, except those for batches, filters and schemas.
+
+        Returns:
+            A decorator that registers the function and returns it unchanged.
+
+        Raises:
+            InvalidArgument: An argument or the function's parameters are invalid, or another job
+                of the app has the topic.
+        """
+        from magnetar.worker import cron
+        from magnetar.worker.cron_schedule import CronSchedule
+
+        schedule, options = CronSchedule(expression, zone), cron.job_options(options)
+
+        def bind(function: Function) -> Function:
+            if _is_generator(function):
+                raise InvalidArgument(f"the cron job {name_of(function)} cannot be a generator")
+            job = cron.Job(cron.job_topic(function, topic), schedule)
+            if any(
+                overlap(one.topic, chosen_topics(job.topic, None)) for one in self._jobs.values()
+            ):
+                raise InvalidArgument(
+                    f"two cron jobs have the topic {job.topic!r}; give each its own with topic="
+                )
+            handler = self._binder(job.topic, cron.NAME, options, None)(job.handler(function))
+            self._jobs[id(handler)] = job
+            return function
+
+        return bind
 
     def on_start[Hook: Callable[[], object]](self, hook: Hook) -> Hook:
         """Register a function without arguments, to be called before the handlers start.
@@ -324,6 +380,11 @@ class App:
                 if one.outputs is not None:
                     await publisher.register_schema(one.outputs)
             stack.push_async_callback(client.stop_listeners)
+            self._tickers = {
+                id(one.handler): await stack.enter_async_context(job.ticking(client))
+                for one in bindings
+                if (job := self._jobs.get(id(one.handler)))
+            }
             yield client
 
 

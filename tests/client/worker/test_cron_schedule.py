@@ -1,0 +1,99 @@
+"""When a cron expression ticks, and which declarations are refused."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+import pytest
+
+from magnetar import App
+from magnetar.errors import InvalidArgument
+from magnetar.worker.cron_schedule import CronSchedule
+
+
+def seconds(text):
+    return int(datetime.fromisoformat(text).timestamp())
+
+
+def ticks(schedule, after, count):
+    found = [seconds(after)]
+    for _ in range(count):
+        found.append(schedule.next_after(found[-1]))
+    return [schedule.local(one).strftime("%d %H:%M:%S%z") for one in found[1:]]
+
+
+@pytest.mark.parametrize(("expression", "second"), [("30 2 * * *", "00"), ("15 30 2 * * *", "15")])
+def test_summer_time_neither_skips_nor_doubles_a_daily_job(expression, second):
+    schedule = CronSchedule(expression, "Europe/Paris")
+
+    assert ticks(schedule, "2027-03-27T12:00Z", 2) == [
+        f"28 03:00:{second}+0200",
+        f"29 02:30:{second}+0200",
+    ]
+    assert ticks(schedule, "2027-10-30T12:00Z", 2) == [
+        f"31 02:30:{second}+0200",
+        f"01 02:30:{second}+0100",
+    ]
+    assert ticks(schedule, "2027-10-31T02:10+01:00", 1) == [f"01 02:30:{second}+0100"]
+
+
+def test_an_hourly_job_ticks_in_both_of_the_repeated_hours():
+    assert ticks(CronSchedule("0 * * * *", "Europe/Paris"), "2027-10-31T01:30+02:00", 3) == [
+        "31 02:00:00+0200",
+        "31 02:00:00+0100",
+        "31 03:00:00+0100",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("expression", "now", "latest"),
+    [
+        ("30 2 * * *", "2027-10-31T02:10+01:00", "2027-10-31T02:30+02:00"),
+        ("30 2 * * *", "2027-03-28T03:00+02:00", "2027-03-28T03:00+02:00"),
+        ("30 2 * * *", "2027-03-28T01:59:59+01:00", "2027-03-27T02:30+01:00"),
+        ("*/2 * * * * *", "2037-01-01T00:00:03Z", "2037-01-01T00:00:02Z"),
+        ("0 0 29 2 *", "2027-12-31T00:00Z", None),
+    ],
+)
+def test_only_the_latest_of_the_missed_ticks_is_due(expression, now, latest):
+    schedule = CronSchedule(expression, "Europe/Paris")
+
+    found = schedule.latest(seconds("2027-01-01T00:00Z"), seconds(now))
+
+    assert found == (latest and seconds(latest))
+
+
+def job(): ...
+def two_parameters(time, other): ...
+def generator():
+    yield
+
+
+@pytest.mark.parametrize(
+    ("expression", "options", "function", "problem"),
+    [
+        ("0 2 * *", {}, job, "'0 2 . .': wrong number of fields"),
+        ("0 24 * * *", {}, job, "bad hour"),
+        ("0 0 */31 2 5#5", {}, job, "never ticks"),
+        (None, {}, job, "invalid cron expression"),
+        ("0 2 * * *", {"zone": "Paris"}, job, "unknown time zone 'Paris'"),
+        ("0 2 * * *", {"zone": "Europe"}, job, "unknown time zone"),
+        ("0 2 * * *", {"zone": ""}, job, "unknown time zone"),
+        ("0 2 * * *", {"zone": None}, job, "unknown time zone"),
+        ("0 2 * * *", {"tags": "a"}, job, "cannot have the option tags"),
+        ("0 2 * * *", {"concurency": 2}, job, "did you mean concurrency"),
+        ("0 2 * * *", {"topic": "non-persistent://a/b/c"}, job, "persistent topic"),
+        ("0 2 * * *", {"topic": "public/default/taken"}, job, "two cron jobs"),
+        ("0 2 * * *", {}, lambda: None, "give it a topic"),
+        ("0 2 * * *", {}, two_parameters, "takes no argument, or the time"),
+        ("0 2 * * *", {}, generator, "cannot be a generator"),
+    ],
+)
+def test_a_wrong_declaration_is_refused(expression, options, function, problem):
+    app = App()
+    app.cron("0 2 * * *", topic="taken")(job)
+
+    with pytest.raises(InvalidArgument, match=problem):
+        app.cron(expression, **options)(function)
+
+    assert len(app._bindings) == 1
