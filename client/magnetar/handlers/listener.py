@@ -103,6 +103,8 @@ class Listener:
         self._context = Context()
         self._running: dict[asyncio.Task[None], Run] = {}
         self._unstarted_runs = 0
+        self._taking_runs: set[Run] = set()
+        """The runs whose threads may take offered messages."""
         self._is_in_receive = False
         self._capacity_freed = asyncio.Event()
         self._consumer: Consumer | None = None
@@ -155,6 +157,8 @@ class Listener:
 
     async def _subscribe(self) -> Consumer:
         consumer = await self._open_consumer()
+        if self._offers_to_thread:  # the end of each run withdraws the offer of all threads
+            consumer._offer.shrinks_by = min(2 * self._concurrency, 16)
         if self._speed_clock is not None:
             self._prefetch = AdaptivePrefetch(
                 consumer,
@@ -419,6 +423,7 @@ class Listener:
         assert self._consumer is not None
         if not self._unstarted_runs:
             self._make_offer()
+        self._taking_runs.add(run)
         run.open_offer(self._consumer._offer.messages, self._needs_no_wait)
         # If a call turns out to be slow, the acknowledgements of the earlier ones must not wait.
         timer = asyncio.get_running_loop().call_later(RUN_S, self._close_offer, run)
@@ -431,7 +436,9 @@ class Listener:
     def _close_offer(self, run: Run) -> None:
         assert self._consumer is not None
         handled = run.close_offer()
-        self._consumer._offer.withdraw()
+        self._taking_runs.discard(run)
+        if not self._taking_runs:
+            self._consumer._offer.withdraw()
         for message, result, duration_s in handled:
             self.durations.add(duration_s)
             self._on_handled_in_thread(message, result)

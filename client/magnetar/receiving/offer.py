@@ -29,6 +29,8 @@ class Offer:
         self.messages: deque[Message] = deque()
         self.max_messages = MIN_MESSAGES
         """The size of the next offer, which follows the pace of the application."""
+        self.shrinks_by = 2
+        """An offer that was hardly used makes the next one smaller by one part in this number."""
         self._parts: list[Part] = []
 
     def make(self, parts: Iterable[Part]) -> None:
@@ -47,7 +49,8 @@ class Offer:
             while True:  # one by one, because another thread may be taking from the other end
                 self.messages.pop()
                 taken -= 1
-        self.max_messages = min(max(2 * taken, self.max_messages // 2, MIN_MESSAGES), MAX_MESSAGES)
+        smaller = self.max_messages * (self.shrinks_by - 1) // self.shrinks_by
+        self.max_messages = min(max(2 * taken, smaller, MIN_MESSAGES), MAX_MESSAGES)
         for messages, dequeue in parts:
             if taken > 0:
                 dequeue(min(taken, len(messages)))

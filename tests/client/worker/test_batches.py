@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
+import subprocess
+import sys
 
 import pytest
 
@@ -16,6 +18,25 @@ from tests.client.worker.jobs import Job, as_kind, drain, listener_of, send_jobs
 from tests.support.waiting import eventually
 
 HOUR_S = 3600
+CRASHING_APP = """
+import asyncio, os, sys
+from magnetar import App, DeadLetterPolicy
+from magnetar.testing import wait_until_drained
+
+app, (url, topic) = App(), sys.argv[1:]
+
+@app.on(topic, "s", batch=10, dead_letter_policy=DeadLetterPolicy(2))
+def store(jobs: list[dict]):
+    if {"number": 3} in jobs:
+        os._exit(9)
+    print(*(job["number"] for job in jobs), flush=True)
+
+async def main():
+    async with app.running(url) as client:
+        await wait_until_drained(client, topic, "s")
+
+asyncio.run(main())
+"""
 
 
 def numbers(jobs):
@@ -149,6 +170,22 @@ def test_a_stop_gives_back_a_running_and_a_gathered_batch_without_a_failure(url,
     with client.subscribe(topic, "s", consumer_type=ConsumerType.Shared) as consumer:
         assert [consumer.receive(30_000).redelivery_count for _ in range(6)] == [0] * 6
     assert batches == [[0, 1, 2, 3]]
+
+
+@pytest.mark.extended
+def test_a_message_that_crashes_its_batch_is_the_only_dead_letter(url, client, topic):
+    send_jobs(client, topic, 8)
+    stored = set()
+    for _ in range(6):
+        command = [sys.executable, "-c", CRASHING_APP, url, topic]
+        ended = subprocess.run(command, stdout=subprocess.PIPE, check=False, timeout=100)
+        stored.update(map(int, ended.stdout.split()))
+        if ended.returncode != 9:
+            break
+
+    assert ended.returncode == 0
+    assert stored == {0, 1, 2, 4, 5, 6, 7}
+    assert [one.data for one in read_all(client, f"{topic}-s-dead")] == [b'{"number":3}']
 
 
 def test_a_batch_passes_the_end_of_a_terminated_topic(url, client, topic):

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 import pytest
 
-from magnetar import App, ConsumerType, DeadLetterPolicy, Message, Output
+from magnetar import App, ConsumerType, DeadLetterPolicy, Message, Output, Retry
 from magnetar.dead_letter import REASON
 from magnetar.sync.handlers import HandlerThreads
 from magnetar.testing import wait_until_drained
@@ -164,3 +164,20 @@ def test_a_stop_ends_a_run_and_acknowledges_exactly_what_it_has_handled(
     assert len(seen) == client.admin.subscriptions.stats(topic, "s").backlog_messages == 100
     with client.subscribe(topic, "s", consumer_type=ConsumerType.Shared) as consumer:
         assert not any(consumer.receive(30_000).redelivery_count for _ in range(100))
+
+
+@pytest.mark.parametrize("partitions", [0, 2])
+def test_threads_that_share_an_offer_handle_each_message_once(url, client, topic, partitions):
+    app, seen = App(), []
+
+    @app.on(topic, "s", concurrency=8, redelivery_backoff=[0.002])
+    def handle(job: Job, message: Message):
+        if job.number % 100 == 0 and not message.redelivery_count:
+            raise Retry
+        seen.append((job.number, message.redelivery_count))
+
+    client.admin.topics.create(topic, partitions=partitions)
+    send_jobs(client, topic, 2000, keys=7)
+    drain(app, url, (topic, "s"))
+
+    assert sorted(seen) == [(number, int(number % 100 == 0)) for number in range(2000)]
