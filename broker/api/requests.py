@@ -628,6 +628,8 @@ class OpenConsumer:
     """If true, this pull consumer may have its own filter, and may change the order in use."""
     replace_filter: bool = False
     """If true, the filter may replace a wider one although the subscription has a backlog."""
+    may_stand_by: bool = False
+    """If true, the consumer may have another filter than the others that have this too."""
     hash_ranges: HashRanges | None = None
     """The only keys that a key-shared consumer gets, or an exclusive one that is not durable."""
     allows_out_of_order: bool = False

@@ -4,7 +4,7 @@ The size of a filter is limited, and syntax errors show their position. Evaluati
 its cost is bounded by the size of the expression.
 
 - `message_filter`: a consumer's complete filter.
-- `inclusion`: whether one filter accepts all that another does.
+- `inclusion`: whether one filter accepts all that another does, and one that includes two.
 - `tags`: parses a list of tags.
 - `expression`: the syntax tree of an expression.
 - `lexer`: splits an expression into tokens.
@@ -14,7 +14,7 @@ its cost is bounded by the size of the expression.
 - `like`: matches LIKE patterns.
 """
 
-from broker.selector.inclusion import includes
+from broker.selector.inclusion import includes, widened
 from broker.selector.lexer import FilterSyntaxError
 from broker.selector.message_filter import AnyFilter, MessageFilter, parse_filter, texts_of
 
@@ -25,4 +25,5 @@ __all__ = [
     "includes",
     "parse_filter",
     "texts_of",
+    "widened",
 ]

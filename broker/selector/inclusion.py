@@ -14,7 +14,7 @@ from broker.selector.expression import (
     Negative,
     Or,
 )
-from broker.selector.message_filter import MessageFilter
+from broker.selector.message_filter import MessageFilter, parse_filter
 
 
 def includes(wide: MessageFilter | None, narrow: MessageFilter | None) -> bool:
@@ -44,6 +44,23 @@ def includes(wide: MessageFilter | None, narrow: MessageFilter | None) -> bool:
         )
 
     return implies(narrow.expression, wide.expression)
+
+
+def widened(old: MessageFilter | None, new: MessageFilter | None) -> MessageFilter | None:
+    """Return a filter that matches at least what these two do, which is one of them if possible.
+
+    Raises FilterSyntaxError if it would exceed the limits of a filter.
+    """
+    if includes(old, new):
+        return old
+    if old is None or new is None or includes(new, old):
+        return new
+    tags = " || ".join(sorted(old.tags | new.tags)) if old.tags and new.tags else ""
+    if old.expression is None or new.expression is None:
+        return parse_filter(tags, "")
+    if old.expression == new.expression:
+        return parse_filter(tags, old.expression_text)
+    return parse_filter(tags, f"({old.expression_text}) OR ({new.expression_text})")
 
 
 def _is_beyond(given: Compare, then: Compare) -> bool:

@@ -415,7 +415,8 @@ class Client(Handling, Closable):
             tags: The tags to select, such as `A || B`. Messages that do not match are treated as
                 acknowledged. The default selects all messages.
             replace_filter: Whether `filter` and `tags` may discard messages of the backlog that the
-                subscription's current filter accepts. By default, that raises InvalidArgument.
+                subscription's current filter accepts. By default, that raises InvalidArgument, or
+                keeps those messages if the consumer joins others.
             interceptors: Interceptors for this consumer. They run after those of the client.
             replicate_subscription_state_enabled: Whether the subscription's position is replicated
                 to the other clusters.
@@ -431,7 +432,7 @@ class Client(Handling, Closable):
                 the syntax error.
             TopicNotFound: A topic does not exist and is not created automatically.
             ConsumerBusy: An exclusive subscription already has a consumer, or the other consumers
-                use another type, filter, tags or failure policy.
+                use another type or failure policy, or an unrelated filter.
             NotSupported: A list of several topics contains a non-persistent one.
         """
         chain = select_interceptors(ConsumerInterceptor, self._interceptors, interceptors)

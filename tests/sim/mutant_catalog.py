@@ -655,6 +655,11 @@ CATALOG: tuple[Mutant, ...] = (
         workload="cluster",
     ),
     _mutant(
+        "rollout_discards_other_filter",
+        "M18: a consumer with a narrower filter discards what the subscription's filter matches",
+        ("broker/topic/log/filtered_log.py", "wanted, kept, wanted != kept", "wanted, kept, False"),
+    ),
+    _mutant(
         "follower_skips_entries",
         "M25: a follower gets the newest entries although it lacks earlier ones",
         (

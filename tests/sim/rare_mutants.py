@@ -33,6 +33,8 @@ TESTS = {
     "::test_a_closed_ledger_of_the_schedule_stays_while_its_messages_wait",
     "unindexed_group_seen_as_its_first_entry": "tests/bookie/test_late_index.py"
     "::test_R24_reads_fences_and_conflict_checks_see_unindexed_entries",
+    "rollout_discards_other_filter": "tests/broker/topic/subscriptions/test_filter_rollout.py"
+    "::test_a_wider_filter_is_rolled_out_and_back_without_a_loss[Shared-0]",
     "what_goes_to_a_run_is_unknown": "tests/broker/topic/schedule/test_runs.py"
     "::test_what_a_run_takes_over_while_another_is_searched_is_still_found",
     "zeroed_records_taken_for_space": "tests/bookie/test_zeros.py"

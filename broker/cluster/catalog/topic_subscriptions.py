@@ -213,5 +213,6 @@ def _fits(topic: Topic, name: str, request: OpenConsumer) -> bool:
         wanted,
         request.joining,
         replace_filter=request.replace_filter,
+        may_stand_by=request.may_stand_by,
     )
     return found.delete_record is not None and agreed == found.settings

@@ -125,7 +125,9 @@ class Participant:
 
         Raises TransactionAborted, TransactionConflict or InvalidArgument.
         """
-        if cumulative is not None and (refusal := subscription.cumulative_refusal()):
+        if cumulative is not None and (
+            refusal := subscription.cumulative_refusal(in_transaction=True)
+        ):
             raise refusal
         cursor = acknowledgements.cursor_id(subscription)
         entry_of = partial(acknowledgements.entry_of, self._host.log, subscription)

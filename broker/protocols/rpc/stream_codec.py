@@ -33,6 +33,7 @@ from broker.api.requests import (
 )
 from broker.api.single_ids import stored_place
 from broker.selector import parse_filter
+from broker.topic.dispatch.mode import SINGLE_CONSUMER
 from broker.topic.dispatch.run_delivery import Entries, RunDelivery
 from magnetar.entry import Formats
 from magnetar.errors import InvalidFrame, MagnetarError, NotSupported
@@ -185,6 +186,7 @@ def open_consumer_of(request: pb.OpenConsumer, *, is_pull: bool = False) -> Open
         read_compacted=request.read_compacted,
         # RocketMQ lets the members of a group change their filters.
         replace_filter=request.replace_filter or request.is_group_member,
+        may_stand_by=kind not in SINGLE_CONSUMER and not (is_pull or request.read_compacted),
         is_group_member=is_pull and request.is_group_member and hold is HoldFailedKeys.FIFO,
         schema=schema_of(request.schema) if request.HasField("schema") else None,
     )

@@ -121,6 +121,14 @@ class _Rules:
                 self._command("stats"),
                 from_s=0,
             )
+        if text := self._reason(("other_filter",)):
+            return self._finding(
+                Code.NO_CONSUMERS,
+                f"is changing its filter: {text}",
+                "finish the rollout, or end it with replace_filter",
+                self._command("stats"),
+                STALLED_S,
+            )
         if text := self._reason(_PAUSES):
             remedy = "wait, or reload the topic"
             unload = magnetar("admin topics unload", self._topic)

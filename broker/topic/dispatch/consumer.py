@@ -53,6 +53,7 @@ class Consumer:
         "priority_level",
         "protocol",
         "reports_begun",
+        "stands_by",
         "takes_shares",
         "unacknowledged",
         "whole_entries",
@@ -112,6 +113,8 @@ class Consumer:
         """
         self.parked = False
         """Whether round-robin dispatch skips this consumer, because it could not take messages."""
+        self.stands_by = False
+        """Whether it gets no messages, because dispatch does not read by its filter."""
         self.end_notified = False
         self.closed = False
 

@@ -118,6 +118,10 @@ class ConsumerHost(Protocol):
 
     def read_epoch(self, layout_epoch: int) -> None: ...
 
+    def own_through(
+        self, session: ConsumerSession, last: MessagePosition
+    ) -> list[MessagePosition]: ...
+
     async def unsubscribe(self, session: ConsumerSession) -> None: ...
 
     def detach(self, session: ConsumerSession) -> None:
@@ -135,6 +139,7 @@ class ConsumerSession(Consumer):
         "_ended",
         "_subscription",
         "_view",
+        "has_narrower_filter",
         "host",
         "missed_messages",
         "return_token",
@@ -170,6 +175,8 @@ class ConsumerSession(Consumer):
         self.return_token = ""
         """With `reports_begun`, what the client presents to resume this session."""
         self.missed_messages = 0
+        self.has_narrower_filter = False
+        """Whether the subscription has messages that this consumer must never acknowledge."""
 
     @property
     def topic(self) -> str:
@@ -256,7 +263,11 @@ class ConsumerSession(Consumer):
         """
         if self.closed:
             on_done(AlreadyClosed("the consumer is closed; its messages will be redelivered"))
-        elif is_awaited or not self._subscription.collect(self, individual, cumulative, on_done):
+            return
+        if cumulative is not None and self.has_narrower_filter and self._view.mode.cumulative:
+            individual = [*individual, *self._subscription.own_through(self, cumulative)]
+            cumulative = None
+        if is_awaited or not self._subscription.collect(self, individual, cumulative, on_done):
             self._subscription.acknowledge(individual, cumulative, on_done, is_awaited=is_awaited)
 
     def write_acknowledgements(self) -> None:

@@ -141,7 +141,16 @@ class Dispatcher[C: Consumer]:
 
     @filter.setter
     def filter(self, wanted: MessageFilter | AnyFilter | HashRanges | None) -> None:
-        self._reader.filter = wanted
+        self._reader.choose(wanted, kept=wanted)
+
+    def read_by(self, wanted: MessageFilter | None, *, kept: MessageFilter | None) -> None:
+        """Set `filter`, but leave unacknowledged what it rejects and `kept` matches."""
+        self._reader.choose(wanted, kept=kept)
+
+    @property
+    def has_kept(self) -> bool:
+        """Whether dispatch has passed over such messages, which only a `restart` finds again."""
+        return self._reader.has_kept
 
     def follow_policies(self) -> None:
         """Apply the subscription's new rates and limits."""
@@ -316,13 +325,34 @@ class Dispatcher[C: Consumer]:
 
     def join(self, consumer: C) -> None:
         self._add(consumer)
-        self._picker.join(consumer)
+        if consumer.stands_by:
+            consumer.notify(ConsumerEvent.STANDS_BY)
+        else:
+            self._picker.join(consumer)
+
+    def stand_by(self, consumer: C) -> None:
+        """Send a consumer nothing until `serve`, and ask it to return what it has prefetched."""
+        if not consumer.stands_by:
+            consumer.stands_by = True
+            self._outstanding.leave(consumer)
+            self._picker.leave(consumer)
+            consumer.notify(ConsumerEvent.STANDS_BY)
+            self.schedule()
+
+    def serve(self, consumer: C) -> None:
+        """Deliver to a consumer again, if it stands by."""
+        if consumer.stands_by:
+            consumer.stands_by = False
+            self._outstanding.join(consumer)
+            self._picker.join(consumer)
+            self.schedule()
 
     def _add(self, consumer: C) -> None:
         self.following.consumer = None
         self.consumers.append(consumer)
         self._sender.count_consumer(consumer, 1)
-        self._outstanding.join(consumer)
+        if not consumer.stands_by:
+            self._outstanding.join(consumer)
         self._needs_pass_anyway = True
         self.is_paused = False
         self._announce_peers()
@@ -380,9 +410,14 @@ class Dispatcher[C: Consumer]:
 
         The new session keeps the messages in `in_progress`. The others are redelivered.
         """
-        self._add(successor)
-        self._outcomes.transfer(consumer, successor, in_progress)
-        self._picker.replace(consumer, successor)
+        if consumer.stands_by or successor.stands_by:
+            self._picker.leave(consumer)
+            self.join(successor)
+            self._outcomes.transfer(consumer, successor, in_progress)
+        else:
+            self._add(successor)
+            self._outcomes.transfer(consumer, successor, in_progress)
+            self._picker.replace(consumer, successor)
         self._sender.capacity.forget(consumer)
         self.schedule()
 

@@ -244,7 +244,7 @@ class OrderedPass:
             return True
         elif (read := sender.reader.next()) is not None:
             entry = read
-            mask = full_mask(read.count)
+            mask = full_mask(read.count) ^ sender.reader.kept_mask
         else:
             return False
         mask = sender.deliverable(entry, mask)

@@ -109,7 +109,7 @@ class RoundRobinPicker:
         self.join(successor)
 
     def offer(self, consumer: Consumer) -> None:
-        if not consumer.closed and consumer.permits > 0:
+        if consumer.permits > 0 and not (consumer.closed or consumer.stands_by):
             consumer.parked = False
             self.join(consumer)
 
@@ -128,7 +128,7 @@ class RoundRobinPicker:
             ring.move_to_end(consumer)
 
     def is_active(self, consumer: Consumer) -> bool:
-        return True
+        return not consumer.stands_by
 
     def close(self) -> None:
         pass

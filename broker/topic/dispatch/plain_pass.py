@@ -64,7 +64,8 @@ class PlainPass:
         entry = sender.reader.next()
         if entry is None:
             return False
-        mask = sender.deliverable(entry, full_mask(entry.count) ^ entry.unselected)
+        left_out = entry.unselected | sender.reader.kept_mask
+        mask = sender.deliverable(entry, full_mask(entry.count) & ~left_out)
         if not mask:
             return True
         if entry.first_ordinal in sender.progress.counts:

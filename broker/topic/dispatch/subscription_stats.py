@@ -33,6 +33,7 @@ class Block(Enum):
     HELD_KEY = "a key waits until a failed message with the same key succeeds"
     DELAYED = "messages wait for their redelivery delay"
     SWITCHING = "the former active consumer has not settled its messages yet"
+    OTHER_FILTER = "messages wait for a consumer whose filter matches them"
     RESIZED = "messages from after a resize wait until all earlier ones are acknowledged"
     OPEN_TRANSACTION = "messages wait for the end of a transaction"
     DEAD_LETTER_BOUND = "the limit of expired entries waiting for the dead-letter topic is reached"

@@ -1,7 +1,7 @@
 """Reads the log for a subscription, and skips the messages that its filter rejects.
 
-Skipped messages count as acknowledged. Filtering yields to the event loop after a fixed amount of
-work (`PASS_STEPS`), even in the middle of a batch.
+Skipped messages count as acknowledged, unless they are kept for another filter. Filtering yields to
+the event loop after a fixed amount of work (`PASS_STEPS`), even in the middle of a batch.
 """
 
 from __future__ import annotations
@@ -39,6 +39,9 @@ dispatch budget is charged.
 """
 
 
+type Filter = MessageFilter | AnyFilter | HashRanges
+
+
 class FilterHost(Protocol):
     """The members of `Subscription` that `FilteredLog` uses."""
 
@@ -60,14 +63,23 @@ class FilteredLog:
         self.source: LogReader | PriorityReader = reader
         self._host = host
         self._wake = wake
-        self.filter: MessageFilter | AnyFilter | HashRanges | None = None
+        self.filter: Filter | None = None
+        self._kept: Filter | None = None
+        self._keeps = self.has_kept = False
+        self.kept_mask = 0
+        """The messages of the last returned entry that are neither wanted nor acknowledged."""
         self.skipped = SkippedTags()
         self._steps = PASS_STEPS
         self._entry: StoredEntry | None = None
         self._view: EntryView | None = None
         self._index = 0
-        self._unwanted = 0
+        self._unwanted = self._of_others = 0
         self._end_ordinal = 0
+
+    def choose(self, wanted: Filter | None, *, kept: Filter | None) -> None:
+        """Return what `wanted` matches, and acknowledge only what `kept` rejects too."""
+        self.filter, self._kept, self._keeps = wanted, kept, wanted != kept
+        self._index = self._unwanted = self._of_others = self.kept_mask = 0
 
     @property
     def problem(self) -> str | None:
@@ -81,6 +93,7 @@ class FilteredLog:
     def seek(self, after: Position) -> None:
         """Continue reading after this position."""
         self._end_ordinal = 0
+        self.has_kept = False
         self._forget()
         self.source.seek(after)
 
@@ -121,13 +134,17 @@ class FilteredLog:
             if not self._decide(self.filter):
                 self._wake()
                 return None
-            entry, unwanted = self._entry, self._unwanted
+            entry, kept = self._entry, self._of_others
+            unwanted = self._unwanted ^ kept
             assert entry is not None
             if unwanted:
                 self._count_skipped(entry, unwanted)
             self._forget()
             self._host.acknowledge_skipped(entry, unwanted)
-            if unwanted != full_mask(entry.count):
+            if kept and kept & ~self._host.cursor.mask(entry.first_ordinal, entry.count):
+                self.has_kept = True
+            if unwanted | kept != full_mask(entry.count):
+                self.kept_mask = kept
                 return entry
 
     def upcoming(self) -> Stretch | None:
@@ -177,7 +194,7 @@ class FilteredLog:
 
     def _forget(self) -> None:
         self._entry = self._view = None
-        self._index = self._unwanted = 0
+        self._index = self._unwanted = self._of_others = 0
 
     def _open(self) -> bool:
         self._entry = self._read()
@@ -186,7 +203,7 @@ class FilteredLog:
         self._view = self._entry.view()
         return True
 
-    def _decide(self, wanted: MessageFilter | AnyFilter | HashRanges) -> bool:
+    def _decide(self, wanted: Filter) -> bool:
         """Apply the filter to the current entry.
 
         Return False if filtering must yield to the event loop before the entry is finished.
@@ -196,6 +213,8 @@ class FilteredLog:
         if self._steps <= 0:
             return False
         cost = wanted.steps + _texts_cost(view, wanted) // entry.count
+        if self._keeps and self._kept is not None:
+            cost += self._kept.steps + _texts_cost(view, self._kept) // entry.count
         start = self._index
         stop = min(entry.count, start + max(self._steps // cost, 1))
         unwanted = bytearray(b"0") * (stop - start)
@@ -203,9 +222,11 @@ class FilteredLog:
             for index in range(start, stop):
                 if entry.removed >> index & 1 or not wanted.wants(view, index):
                     unwanted[index - start] = 49
+                    if self._keeps and self._is_kept(entry, view, index):
+                        self._of_others |= 1 << index
         except InvalidFrame:
             # Deliver the undecodable entry, so that the consumer sees the error.
-            self._unwanted = 0
+            self._unwanted = self._of_others = 0
             self._index = entry.count
             return True
         self._unwanted |= int(bytes(reversed(unwanted)), 2) << start
@@ -213,8 +234,13 @@ class FilteredLog:
         self._index = stop
         return stop == entry.count
 
+    def _is_kept(self, entry: StoredEntry, view: EntryView, index: int) -> bool:
+        if entry.removed >> index & 1:
+            return False
+        return self._kept is None or self._kept.wants(view, index)
 
-def _texts_cost(view: EntryView, wanted: MessageFilter | AnyFilter | HashRanges) -> int:
+
+def _texts_cost(view: EntryView, wanted: Filter) -> int:
     """Return the cost of reading and matching the entry's strings, in filter steps."""
     header = view.header
     texts_bytes = header.properties_bytes + header.columns_bytes

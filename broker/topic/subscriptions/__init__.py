@@ -17,6 +17,7 @@ Delivery itself is in `broker.topic.dispatch`.
 - `start`: chooses the start position of a new subscription.
 - `admission`: checks whether a consumer may join, and adds it.
 - `agreement`: checks a joining consumer's settings against the subscription's settings.
+- `filter_rollout`: serves the SDK's consumers while their filters differ.
 - `group_members`: the consumers of a group that may have different filters.
 - `subscription_filter`: the stored message filter.
 - `subscription_options`: the stored options for failed messages.

@@ -21,6 +21,7 @@ from broker.topic.subscriptions.agreement import (
     settings_of,
     with_existing_policy,
 )
+from broker.topic.subscriptions.group_members import changing_filter
 from broker.topic.subscriptions.subscription import Subscription, SubscriptionHost
 from magnetar.errors import ConnectionFailed, ConsumerBusy, InvalidArgument
 from metadata.subscriptions import SubscriptionSettings
@@ -53,6 +54,8 @@ async def attach(
         subscription.filter.mark_chosen()
         if not subscription.consumers:
             await positioning.choose_log(request)
+            if request.hash_ranges is None and request.filter != subscription.dispatcher.filter:
+                positioning.require_restart()
         mode = subscription.mode_for(request.kind, has_ranges=request.hash_ranges is not None)
         await positioning.prepare_dispatch(mode)
         refuse_if_busy(subscription, request.kind, host, limits)
@@ -160,7 +163,10 @@ def settings_after_joining(
         wanted,
         request.joining,
         replace_filter=request.replace_filter,
+        may_stand_by=request.may_stand_by,
     )
+    if subscription.rollout.is_under_way and not request.may_stand_by:
+        raise changing_filter(subscription.name)
     check_read_compacted(request, settings)
     if subscription.overrides and (request.kind, settings) != _OF_A_QUEUE:
         raise ConsumerBusy(

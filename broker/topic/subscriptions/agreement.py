@@ -3,8 +3,10 @@
 A new consumer's settings replace the stored settings if no other consumer is connected or expected
 to reconnect. Otherwise the consumer's filter must match the stored filter, and any options that it
 sets must match the stored options. A reconnecting consumer never changes the settings, and a FIFO
-consumer never changes an existing dead-letter policy. `group_members` has the exception to these
-rules.
+consumer never changes an existing dead-letter policy.
+
+A consumer that may stand by can join with another filter, and the stored filter then widens to
+include it (see `filter_rollout`). `group_members` has the other exception to these rules.
 
 Consumers may differ in what the policy `dead_letter_policies` overrides.
 """
@@ -15,7 +17,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from broker.api.requests import HoldFailedKeys, Joining, OpenConsumer, SubscriptionKind
-from broker.selector import FilterSyntaxError, includes, parse_filter
+from broker.selector import FilterSyntaxError, includes, parse_filter, texts_of, widened
 from broker.topic.state.subscription_name import group_of
 from broker.topic.subscriptions.host import HelperHost
 from broker.topic.subscriptions.subscription_options import dead_letter_name, failures_block_keys
@@ -77,6 +79,7 @@ def agreed_settings(
     joining: Joining,
     *,
     replace_filter: bool = False,
+    may_stand_by: bool = False,
 ) -> SubscriptionSettings:
     """Return the settings that the subscription would have after this consumer joins.
 
@@ -104,6 +107,10 @@ def agreed_settings(
         if not subscription.in_use:
             return _with_omitted(wanted, current)
         current = replace(_with_omitted(current, wanted), hold_failed_keys=current.hold_failed_keys)
+    if may_stand_by and (subscription.consumers or joining is not Joining.NEW):
+        current, wanted = _with_common_filter(
+            subscription, current, wanted, joining, replace_filter
+        )
     conflict = _conflict(subscription, kind, wanted, current)
     if conflict is None:
         # An application can move to a new role while it runs.
@@ -121,10 +128,40 @@ def agreed_settings(
             f" that uses it {has}, not {requested}; try again after that consumer's grace period"
             " (policy consumer_return_ms)"
         )
+    remedy = "use the same settings as its other consumers"
+    if has.startswith(_OF_DEAD_LETTERS):
+        remedy += ", or set the policy dead_letter_policies"
+    elif may_stand_by and not replace_filter and has == f"with {_filter_text(current)}":
+        remedy += ", or change its filter with replace_filter (--replace-filter)"
     raise ConsumerBusy(
-        f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; use the"
-        " same settings as its other consumers"
-        + (", or set the policy dead_letter_policies" if has.startswith(_OF_DEAD_LETTERS) else "")
+        f"conflicting settings: subscription {name!r} is in use {has}, not {requested}; {remedy}"
+    )
+
+
+def _with_common_filter(
+    subscription: HelperHost,
+    current: SubscriptionSettings,
+    wanted: SubscriptionSettings,
+    joining: Joining,
+    replace_filter: bool,
+) -> tuple[SubscriptionSettings, SubscriptionSettings]:
+    """Return both settings with a filter that includes both, or unchanged if they must conflict."""
+    if (current.tags, current.expression) == (wanted.tags, wanted.expression):
+        return current, wanted
+    try:
+        old, new = (parse_filter(one.tags, one.expression) for one in (current, wanted))
+        common = widened(old, new)
+    except FilterSyntaxError:  # too large together, or stored by a version with a larger syntax
+        return current, wanted
+    # No filter or an unrelated one is more often a mistake than the next version of a worker.
+    is_meant = replace_filter or (new is not None and includes(new, old))
+    may_widen = is_meant and joining is not Joining.RECONNECTING
+    if not (subscription.has_room_for_filter(new) and (may_widen or common == old)):
+        return current, wanted
+    tags, expression = (current.tags, current.expression) if common == old else texts_of(common)
+    return (
+        replace(current, tags=tags, expression=expression),
+        replace(wanted, tags=tags, expression=expression),
     )
 
 

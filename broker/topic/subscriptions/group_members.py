@@ -37,6 +37,14 @@ REPORT_INTERVAL_S: Final = 1.0
 _GROUP_ORDERS: Final = (HoldFailedKeys.FIFO, HoldFailedKeys.PASS)
 
 
+def changing_filter(subscription: str) -> ConsumerBusy:
+    """Return the error for a consumer that cannot join while the others' filters differ."""
+    return ConsumerBusy(
+        f"the consumers of subscription {subscription!r} are changing its filter; try again once"
+        " it is the same as theirs"
+    )
+
+
 class GroupMembers:
     """A subscription's consumers that have `OpenConsumer.is_group_member`, with their filters."""
 
@@ -138,10 +146,7 @@ class GroupMembers:
         subscription, current = self._subscription, self._subscription.settings
         if not (request.is_group_member and self._has_only_members()):
             if self.is_mixed:
-                raise ConsumerBusy(
-                    f"the consumers of subscription {subscription.name!r} are changing its filter;"
-                    " try again once they all have the same one"
-                )
+                raise changing_filter(subscription.name)
             return None
         self._check_room(request.filter)
         if wanted.hold_failed_keys != current.hold_failed_keys:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Protocol
 
 from broker.api.requests import SubscriptionKind
+from broker.selector import MessageFilter
 from broker.topic.dispatch.consumer_session import ConsumerSession
 from broker.topic.dispatch.dispatcher import Dispatcher
 from broker.topic.dispatch.host import DispatchHost
@@ -56,6 +57,10 @@ class HelperHost(DispatchHost, Protocol):
 
     @property
     def state_problem(self) -> str | None: ...
+
+    def has_room_for_filter(self, wanted: MessageFilter | None) -> bool: ...
+
+    def set_settings(self, settings: SubscriptionSettings) -> list[StateRecord]: ...
 
     def blocking_limit(self) -> Block | None: ...
 

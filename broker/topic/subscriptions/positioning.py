@@ -58,7 +58,11 @@ class Positioning:
         if not self._started:
             self._absences.clear()
             self._dispatcher.change_mode(mode)
-            self.restart(await self._consumed_log.start_for(self._subscription.cursor.floor))
+            self.restart(await self.at_cursor())
+
+    async def at_cursor(self) -> Position:
+        """Return the position after which dispatch finds all unacknowledged messages."""
+        return await self._consumed_log.start_for(self._subscription.cursor.floor)
 
     def restart(self, after: Position) -> None:
         self._dispatcher.restart(after)

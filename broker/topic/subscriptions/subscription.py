@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import NamedTuple, Protocol
 
@@ -23,6 +24,7 @@ from broker.api.requests import (
     Repositioned,
     SubscriptionKind,
 )
+from broker.selector import MessageFilter
 from broker.settings import BrokerLimits
 from broker.topic.dispatch.consumed_log import ConsumedLog
 from broker.topic.dispatch.consumer_session import ConsumerSession
@@ -69,6 +71,7 @@ from broker.topic.subscriptions.cleared import Cleared
 from broker.topic.subscriptions.dead_letter_recovery import DeadLetterRecovery
 from broker.topic.subscriptions.epoch_order import EpochOrder
 from broker.topic.subscriptions.expected_consumers import ExpectedConsumers
+from broker.topic.subscriptions.filter_rollout import FilterRollout
 from broker.topic.subscriptions.group_members import GroupMembers
 from broker.topic.subscriptions.pending import PendingAcknowledgements
 from broker.topic.subscriptions.positioning import Positioning
@@ -299,6 +302,15 @@ class Subscription:
             self, gate=EpochGate(log, reader), writer=writer, until_reached=self._host.until_reached
         )
         self.expected = ExpectedConsumers(self)
+        self.rollout = FilterRollout(
+            self,
+            stored_filter=self.filter,
+            positioning=self.positioning,
+            absences=self.absences,
+            expected=self.expected,
+            limits=limits,
+            clock=clock,
+        )
         self.group_members = GroupMembers(
             self,
             stored_filter=self.filter,
@@ -536,8 +548,10 @@ class Subscription:
     def dispatch_blocked(self) -> Block | None:
         """Return the reason why all dispatch is paused, or None.
 
-        Either a limit is reached, or another broker may still be delivering this topic's messages.
+        The filter is changing, a limit is reached, or another broker may still be delivering.
         """
+        if self.rollout.switching is not None:
+            return Block.SWITCHING
         limit = self.blocking_limit()
         if limit is None and self.name and self.dispatcher.mode.guarded:
             return self._host.dispatch_guard.blocked()
@@ -570,6 +584,8 @@ class Subscription:
             self.lag_meter.restart(self.lag_totals)
         if not self.consumers and self.dead_letter_rule is not None:
             self._host.dead_letter_topic_changed()  # it may be newer than the policy
+        if request.may_stand_by:
+            self.rollout.add(session, request)
         self.absences.admit(session, request, self._log.load_id)
         # Pulsar's clients do not say whether they reconnect.
         is_new = not (request.whole_entries or request.joining is Joining.RECONNECTING)
@@ -583,6 +599,11 @@ class Subscription:
         self.expected.store_soon()
         if request.is_group_member:
             self.group_members.add(session, request.filter)
+        elif request.may_stand_by:
+            self.rollout.apply()
+
+    def has_room_for_filter(self, wanted: MessageFilter | None) -> bool:
+        return self.rollout.has_room_for(wanted)
 
     async def change_settings(self, settings: SubscriptionSettings) -> None:
         """Store settings that were chosen for all partitions of the topic.
@@ -592,8 +613,11 @@ class Subscription:
         """
         async with self.positioning.lock:
             for consumer in list(self.consumers):
+                own = self.settings
+                if self.rollout.is_included(consumer, settings):
+                    own = replace(own, tags=settings.tags, expression=settings.expression)
                 try:
-                    agreed_settings(settings, self, self.kind, self.settings, Joining.AGREED)
+                    agreed_settings(settings, self, self.kind, own, Joining.AGREED)
                 except ConsumerBusy as error:
                     is_member = consumer in self.group_members.filters  # it can join again
                     self.disconnect(consumer, ConnectionFailed(str(error)) if is_member else error)
@@ -605,7 +629,10 @@ class Subscription:
         if (settings.tags, settings.expression) != (before.tags, before.expression):
             self.filter.restore(FilterSet(self.name, settings.tags, settings.expression))
             records.append(FilterSet(self.name, settings.tags, settings.expression))
-            self.positioning.require_restart()
+            if self.rollout.filters:
+                self.rollout.stored_filter_changed()
+            else:
+                self.positioning.require_restart()
         if settings != self.settings:
             options = OptionsSet(
                 self.name,
@@ -634,6 +661,7 @@ class Subscription:
             self.detach(session, lost=True)
             return
         self.absences.begin(session)
+        self.rollout.remove(session)
         if self.group_members.remove(session):
             self.positioning.require_restart()
         self.expected.expect()
@@ -663,6 +691,7 @@ class Subscription:
             self.positioning.require_restart()
         # The messages may never have arrived, so one broken connection must not dead-letter them.
         self.dispatcher.leave(session, lost=lost and self.max_deliveries > 0)
+        self.rollout.remove(session)
         if self.group_members.remove(session):
             self.positioning.require_restart()
         self.expected.store_soon()
@@ -701,6 +730,7 @@ class Subscription:
         self._closed = True
         self.absences.clear()
         self.expected.close()
+        self.rollout.close()
         self.dead_letter_recovery.close()
         self.dispatcher.close()
         self.epoch_order.stop_waiting()
@@ -757,8 +787,13 @@ class Subscription:
         self.apply_collected()
         self._writer.write_soon()
 
-    def cumulative_refusal(self) -> InvalidArgument | None:
+    def cumulative_refusal(self, *, in_transaction: bool = False) -> InvalidArgument | None:
         if self.dispatcher.mode.cumulative:
+            if in_transaction and self.rollout.is_under_way:
+                return InvalidArgument(
+                    f"a transaction cannot acknowledge cumulatively in subscription {self.name!r}:"
+                    " it could discard messages of another filter; acknowledge each message"
+                )
             return None
         why = (
             "earlier messages may be in flight to other consumers"
@@ -768,6 +803,17 @@ class Subscription:
         return InvalidArgument(
             f"a {self.kind.name.lower()} subscription cannot acknowledge cumulatively: {why}"
         )
+
+    def own_through(self, session: ConsumerSession, last: MessagePosition) -> list[MessagePosition]:
+        """Return what a cumulative acknowledgement covers of the consumer's own messages."""
+        _, current = self.acknowledging.since_seek((), last)
+        covered = [] if current is None else session.in_flight_through(current)
+        own = []
+        for position in covered:  # an entry can also have messages that were kept for others
+            key = position.ledger_id, position.entry_id
+            if mask := self.view.mask_in_flight(key, session) & (position.batch_mask or -1):
+                own.append(MessagePosition(*key, batch_mask=mask))
+        return own
 
     def start_again(self, session: ConsumerSession) -> None:
         if self.dispatcher.mode.cumulative and self.view.is_active(session):

@@ -1,7 +1,7 @@
 """A subscription's filter, which is stored with its cursor.
 
 A message that the filter rejects is acknowledged, so no consumer of the subscription can get it.
-All consumers must therefore use the same filter (see `agreement`), except for those of
+It must therefore include the filters of all consumers (see `agreement`), except for those of
 `group_members`. Rejected messages stay acknowledged if the filter changes later.
 """
 

@@ -83,6 +83,12 @@ def _blocked(subscription: Subscription) -> Iterator[Blocked]:
         yield Blocked(Block.REASONS_BOUND, Block.REASONS_BOUND.value)
     if view.switching:
         yield Blocked(Block.SWITCHING, Block.SWITCHING.value)
+    if subscription.rollout.filters and subscription.dispatcher.has_kept:
+        yield Blocked(
+            Block.OTHER_FILTER,
+            f"{Block.OTHER_FILTER.value}, because the active ones have"
+            f" {subscription.rollout.served}; to discard them, give those replace_filter",
+        )
     if subscription.consumers and (earlier := subscription.epoch_order.waiting_for):
         yield Blocked(Block.RESIZED, f"{Block.RESIZED.value}: {earlier}")
     if (first := subscription.transactions.first_open) is not None:

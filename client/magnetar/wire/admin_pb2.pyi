@@ -6330,6 +6330,7 @@ class PrepareOperationRequest(_message.Message):
     JOINING_FIELD_NUMBER: _builtins.int
     AUTOMATIC_FIELD_NUMBER: _builtins.int
     REPLACE_FILTER_FIELD_NUMBER: _builtins.int
+    MAY_STAND_BY_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     forwarded: _builtins.bool
     kind: _builtins.str
@@ -6342,6 +6343,7 @@ class PrepareOperationRequest(_message.Message):
     automatic: _builtins.bool
     """The leader proposes the resize, so it must harm no client."""
     replace_filter: _builtins.bool
+    may_stand_by: _builtins.bool
     @_builtins.property
     def settings(self) -> Global___SubscriptionSettings: ...
     def __init__(
@@ -6359,10 +6361,11 @@ class PrepareOperationRequest(_message.Message):
         joining: _builtins.int = ...,
         automatic: _builtins.bool = ...,
         replace_filter: _builtins.bool = ...,
+        may_stand_by: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "automatic", b"automatic", "forwarded", b"forwarded", "initial_position", b"initial_position", "joining", b"joining", "kind", b"kind", "replace_filter", b"replace_filter", "settings", b"settings", "subscription", b"subscription", "time_ms", b"time_ms", "topic", b"topic", "type", b"type"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_amount", b"_amount", "amount", b"amount", "automatic", b"automatic", "forwarded", b"forwarded", "initial_position", b"initial_position", "joining", b"joining", "kind", b"kind", "may_stand_by", b"may_stand_by", "replace_filter", b"replace_filter", "settings", b"settings", "subscription", b"subscription", "time_ms", b"time_ms", "topic", b"topic", "type", b"type"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__amount: _TypeAlias = _typing.Literal["amount"]  # noqa: Y015
     _WhichOneofArgType__amount: _TypeAlias = _typing.Literal["_amount", b"_amount"]  # noqa: Y015

@@ -2,7 +2,7 @@
 
 import pytest
 
-from broker.selector import includes, parse_filter
+from broker.selector import includes, parse_filter, widened
 
 WIDER = [
     (("a", "x = 1"), ("", "")),
@@ -39,6 +39,12 @@ def test_a_wider_filter_includes_the_narrower_one_and_not_the_reverse(narrow, wi
 def test_unrelated_filters_do_not_include_each_other(one, other):
     assert not includes(parse_filter(*one), parse_filter(*other))
     assert not includes(parse_filter(*other), parse_filter(*one))
+
+
+@pytest.mark.parametrize(("one", "other"), [*WIDER, *UNRELATED, (("a", "x = 1"), ("b", "y = 2"))])
+def test_a_widened_filter_includes_both(one, other):
+    filters = parse_filter(*one), parse_filter(*other)
+    assert all(includes(widened(*filters), part) for part in filters)
 
 
 def test_deeply_nested_filters_are_compared():

@@ -241,7 +241,7 @@ async def test_members_with_another_filter_are_refused(here: Place) -> None:
 
     with pytest.raises(ConsumerBusy, match="price > 100"):
         await here.client.subscribe(
-            "orders", "s", consumer_type=ConsumerType.Shared, filter="price > 200"
+            "orders", "s", consumer_type=ConsumerType.Shared, filter="price < 50"
         )
     with pytest.raises(InvalidArgument, match="filter"):
         await here.client.subscribe("orders", "other", filter="price >")

@@ -34,6 +34,10 @@ PROMISES = {
         "unwanted messages never cross the network": (
             "broker/topic/dispatch/filters::only_matching_messages_cross_over_with_their_ids"
         ),
+        "a restart or a rollback loses nothing": (
+            "broker/topic/subscriptions/filter_rollout::"
+            "a_wider_filter_is_rolled_out_and_back_without_a_loss"
+        ),
         "This subscription never gets the message": (
             "manual/consuming::filtered_messages_stay_acknowledged_under_a_wider_filter"
         ),

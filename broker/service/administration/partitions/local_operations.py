@@ -225,6 +225,7 @@ def _shown(topic: Topic, subscription: Subscription, proposal: Proposal) -> Part
             proposal.settings,
             proposal.joining,
             replace_filter=proposal.replace_filter,
+            may_stand_by=proposal.may_stand_by,
         )
     )
     return PartitionSubscription(

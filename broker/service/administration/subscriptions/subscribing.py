@@ -64,6 +64,7 @@ class Subscribing:
             settings=settings_of(request, topic.name),
             joining=request.joining,
             replace_filter=request.replace_filter,
+            may_stand_by=request.may_stand_by,
         )
         await self._operations.run(topic, proposal, partial(self._plan_joining, request, is_done))
 

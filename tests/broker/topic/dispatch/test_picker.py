@@ -14,6 +14,7 @@ class Consumer(int):
     priority_level = 0
     permits = 1
     closed = False
+    stands_by = False
 
 
 CHANGES = st.lists(
