@@ -96,6 +96,9 @@ class Consumer[Value = Any](Closable):
                 pass
 
         async def work() -> Message[Value]:
+            # Another thread may have renewed the offer. Withdrawing it would slow all threads.
+            with suppress(IndexError):
+                return self._offered.popleft()
             message = await self._without_offer(lambda: self._consumer.receive(timeout_millis))
             if not self._running_calls:
                 self._consumer._make_offer()

@@ -21,6 +21,7 @@ from magnetar.errors import (
 )
 from magnetar.sync import THREAD, Client
 from magnetar.sync.producer import _log_unreported
+from tests.support.waiting import eventually_blocking
 
 pytestmark = pytest.mark.extended
 
@@ -216,6 +217,35 @@ def test_threads_that_share_a_consumer_get_each_message_once(
 
     assert sorted(numbers) == list(range(3_000))
     assert client.admin.subscriptions.stats("t", "s").backlog_messages == 0
+
+
+@each_kind
+def test_threads_that_ask_together_share_one_offer(client, round_trips, partitions):
+    fill(client, 300, partitions)
+    with client.subscribe("t", "s", initial_position=EARLIEST) as consumer:
+        receive_until_offered(consumer)
+        eventually_blocking(
+            lambda: client.admin.subscriptions.stats("t", "s").unacknowledged_messages, 300
+        )
+        consumer._consumer._offer.max_messages = 256
+        consumer.resume()  # this withdraws the offer
+        round_trips.clear()
+        with ThreadPoolExecutor(8) as pool:
+            with loop_blocked():
+                received = [pool.submit(consumer.receive, WAIT_MS) for _ in range(8)]
+                eventually_blocking(lambda: len(round_trips), 8)
+            assert len({number_of(one.result()) for one in received}) == 8
+        assert len(consumer._offered) > 16
+
+
+def test_each_waiting_thread_has_its_own_timeout_and_close_ends_the_others(client):
+    with client.subscribe("t", "s") as consumer, ThreadPoolExecutor(4) as pool:
+        waiting = [pool.submit(consumer.receive) for _ in range(4)]
+        eventually_blocking(lambda: consumer._running_calls, 4)
+        with pytest.raises(OperationTimeout):
+            consumer.receive(10)
+        consumer.close()
+        assert all(isinstance(one.exception(WAIT_MS / 1000), AlreadyClosed) for one in waiting)
 
 
 @each_kind
