@@ -409,6 +409,20 @@ CATALOG = (
         symptom="lacks",
     ),
     Mutant(
+        "name_replaces_only_in_its_partition",
+        "N4: a named message leaves the one that waits in another partition",
+        (
+            Change(
+                "broker/topic/publishing/replacements.py",
+                "if not (keys and self._is_partition):",
+                "if True:",
+            ),
+        ),
+        sites=1,
+        steps=("create_topic", "set_timers"),
+        symptom="the timers of .* are",
+    ),
+    Mutant(
         "search_passes_a_store_that_is_down",
         "O4: a failed request to the object store is taken for a lost ledger",
         (

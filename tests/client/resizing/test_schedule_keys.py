@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 from broker.service.administration.schedule.local import LocalSchedule
+from broker.topic.publishing.key_versions import KeyVersions
 from magnetar import Client, MessageId, ScheduleOutcome
 from magnetar.errors import ConnectionFailed, MagnetarError
 from tests.client.resizing.keyed import TOPIC, partition, running_cluster
@@ -112,6 +113,33 @@ async def test_one_of_concurrent_sends_stays():
             found = await waiting(cluster)
             assert Counter(one.schedule_key for one in found) == Counter(names)
             assert {one.scheduled_id for one in found} <= ids
+
+
+async def test_a_send_that_is_overtaken_twice_cancels_itself(unreachable, monkeypatch):
+    async with running_cluster() as cluster:
+        ahead, behind = await producers(cluster, 2)
+        clock, raise_above, last = cluster.machine.clock, KeyVersions.raise_above, []
+
+        async def raise_and_be_overtaken(self, *arguments) -> None:
+            await raise_above(self, *arguments)
+            unreachable.add(partition(1))
+            before, clock.wall_offset_ms = await waiting_ids(cluster), 4_000
+            last.append(timer(ahead))
+
+            async def is_stored() -> bool:
+                return await waiting_ids(cluster) != before
+
+            await eventually(is_stored)
+
+        monkeypatch.setattr(KeyVersions, "raise_above", raise_and_be_overtaken)
+        clock.wall_offset_ms = 2_000
+        await timer(ahead)
+        clock.wall_offset_ms = 0
+        await timer(behind)
+
+        left = await waiting_ids(cluster)
+        unreachable.clear()
+        assert left == [await last[0]]
 
 
 async def test_an_unreachable_partition_is_an_error_and_nothing_changes(unreachable):
