@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
 
 import pytest
@@ -32,8 +31,7 @@ async def test_defect_2614_recovery_reads_fence() -> None:
             made.bookies[name].held = True
         results = Results()
         old.add_nowait(b"half written", results)
-        await asyncio.sleep(0)
-        made.bookies["k1"].held = made.bookies["k2"].held = False
+        await eventually(lambda: all(made.bookies[name].waiting for name in made.names))
         late = {name: made.bookies[name].waiting for name in made.names}
         for name in made.names:
             made.bookies[name].waiting = []

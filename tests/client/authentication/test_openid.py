@@ -77,10 +77,10 @@ def test_the_proxy_of_other_protocols_is_ignored(
 def test_no_proxy_exempts_a_provider(
     url: str, monkeypatch: pytest.MonkeyPatch, no_proxy: str
 ) -> None:
-    def refuse(address: tuple[str, int], *_: object, **__: object) -> None:
-        raise OSError(f"no route to {address[0]}")
+    def refuse(host: str, *_: object, **__: object) -> None:
+        raise OSError(f"no route to {host}")
 
-    monkeypatch.setattr("socket.create_connection", refuse)
+    monkeypatch.setattr("socket.getaddrinfo", refuse)
     monkeypatch.setenv("https_proxy", url)
     monkeypatch.setenv("no_proxy", no_proxy)
 

@@ -14,7 +14,15 @@ from ledger.writer_handle import LedgerWriterHandle
 from magnetar.errors import MagnetarError
 from tests.broker.features.transactions.conftest import Transaction, read_all
 from tests.broker.world import TOPIC, settle
+from tests.support.idle_time import time_passes_only_when_idle
 from tests.support.waiting import eventually
+
+
+@pytest.fixture(autouse=True)
+async def virtual_time():
+    """A periodic write would tell a former owner that it was replaced."""
+    with time_passes_only_when_idle():
+        yield
 
 
 @pytest.fixture

@@ -21,7 +21,14 @@ from magnetar.errors import ConsumerBusy, InvalidArgument, NotOwner, Subscriptio
 from tests.broker.dead_lettering import dead_letters
 from tests.broker.puller import Puller, filled, numbered
 from tests.broker.world import Node, Publisher, Subscriber, position_of, settle, world
+from tests.support.idle_time import time_passes_only_when_idle
 from tests.support.waiting import eventually
+
+
+@pytest.fixture(autouse=True)
+async def virtual_time():
+    with time_passes_only_when_idle():
+        yield
 
 
 async def backlog(node: Node) -> int:
