@@ -1,24 +1,26 @@
-"""Takes orders over HTTP. Run it with `uvicorn api:api`."""
+"""Takes orders over HTTP, and stores them in PostgreSQL. Run it with `uvicorn api:api`."""
 
 from contextlib import asynccontextmanager
 
-from fastapi import FastAPI, Request
+import outbox
+import psycopg
+from fastapi import FastAPI
 from worker import Order
 
-import magnetar
-from magnetar.schema import JsonSchema
+NEW_ORDER = "INSERT INTO orders VALUES (%s, %s) ON CONFLICT DO NOTHING"
 
 
 @asynccontextmanager
 async def lifespan(_api: FastAPI):
-    async with magnetar.Client() as client:
-        yield {"orders": await client.create_producer("orders", schema=JsonSchema(Order))}
+    outbox.create_tables()
+    yield
 
 
 api = FastAPI(lifespan=lifespan)
 
 
 @api.post("/orders", status_code=202)
-async def place_order(order: Order, request: Request) -> dict[str, str]:
-    message_id = await request.state.orders.send(order, partition_key=order.customer)
-    return {"message_id": str(message_id)}
+def place_order(order: Order) -> None:
+    with psycopg.connect() as database:  # one transaction
+        if database.execute(NEW_ORDER, [order.order_id, order.customer]).rowcount:
+            outbox.add(database, order)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import socket
 import subprocess
 import sys
@@ -105,13 +104,6 @@ def test_a_missing_subscription_is_not_drained(url):
             with pytest.raises(OperationTimeout, match="not drained within 0 s"):
                 wait_until_drained(client, "t", "s", timeout_s=0)
             client.create_producer("t")
-
-
-@pytest.mark.extended
-def test_the_order_service_passes_its_tests_outside_the_checkout(tmp_path):
-    shutil.copytree(REPOSITORY / "examples/order_service", tmp_path / "service")
-
-    assert "2 passed" in run_pytest(tmp_path / "service")
 
 
 @pytest.mark.extended

@@ -27,8 +27,6 @@ PRINTED = {
         "150 clicks by 3 trackers",
         "30 of 30 visitors from home to paid, in order",
     ],
-    "metrics_rollup": ["720 points of 12 series rolled up to 60"],
-    "stream_processing": ["30 times 'the' in 30 lines"],
 }
 
 

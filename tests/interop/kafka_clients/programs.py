@@ -17,6 +17,8 @@ BUILT: Final = ROOT / "build" / "interop" / "kafka"
 FRANZ_GO: Final = BUILT / "kgo.test"
 KAFKA_PYTHON: Final = BUILT / "kafka_python-3.0.13"
 PYTHON_PACKAGES: Final = BUILT / "python"
+QUIX_STREAMS: Final = BUILT / "quixstreams-3.28.1"
+"""It has a folder of its own, because it needs an older confluent-kafka."""
 MIRROR_VERSION: Final = "4.3.2"
 FLINK_VERSION: Final = "2.2.1"
 
@@ -59,8 +61,15 @@ def mirror_jars() -> str:
     )
 
 
+def download_quix_streams() -> None:
+    if not QUIX_STREAMS.exists():
+        package = QUIX_STREAMS.name.replace("-", "==")
+        run_tool([sys.executable, "-m", "pip", "install", f"--target={QUIX_STREAMS}", package])
+
+
 def download_all() -> None:
     """Download what is missing. This needs the network."""
+    download_quix_streams()
     tool_jars()
     streams_jars()
     connect_jars()

@@ -13,6 +13,12 @@ PROMISES = {
             "client/resizing/schedule_keys::a_send_replaces_in_other_partitions_through_resizes"
         ),
     },
+    "cookbook/recipes.md": {
+        "Each committed order is published exactly once": (
+            "features/order_service::"
+            "each_committed_order_is_published_once_although_relays_are_killed"
+        ),
+    },
     "cookbook/http.md": {
         "stores only what is missing": (
             "broker/service/gateway/publishing::a_retry_at_any_broker_stores_nothing_twice"
