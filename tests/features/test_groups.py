@@ -1,4 +1,4 @@
-"""A consumer group takes many topics, and all its members must use the same filter."""
+"""A consumer group takes many topics, and refuses a member with an unrelated filter."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_members_of_a_group_give_one_filter_for_all_their_topics(
         first = await _join(client, names, "price > 100")
 
         with pytest.raises(ConsumerBusy) as refused:
-            await _join(other, names, "price > 200")
+            await _join(other, names, "price < 50")
         second = await _join(other, names, "price  >  100")
 
         for name in names:
@@ -44,5 +44,5 @@ async def test_members_of_a_group_give_one_filter_for_all_their_topics(
     assert sorted(received) == [(name, b"dear") for name in names]
     # Both filters and the topic are in the text.
     assert "price > 100" in str(refused.value)
-    assert "price > 200" in str(refused.value)
+    assert "price < 50" in str(refused.value)
     assert f"{topic}-" in str(refused.value)

@@ -85,6 +85,8 @@ async def refuse_other_options(world: World, subscription: Subscription) -> None
         )
     )
     kind = world.random.choice((Stream, Puller))
+    if other.filter is not options.filter:
+        kind = Puller  # a stream would begin a rollout
     intruder = world.new_worker(kind, subscription.topic, subscription.name, other)
     world.note(f"{intruder} ({other})")
     try:
