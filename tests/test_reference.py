@@ -82,7 +82,8 @@ def test_the_reference_has_every_public_class_of_the_sdk() -> None:
     classes += (type(one) for name, one in vars(Admin(None)).items() if not name.startswith("_"))
 
     described = {
-        pkgutil.resolve_name(name) for name in re.findall(r"auto(?:class|module):: ([\w.]+)", pages)
+        pkgutil.resolve_name(name)
+        for name in re.findall(r"auto(?:class|exception|module):: ([\w.]+)", pages)
     }
 
     assert [
