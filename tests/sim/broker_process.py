@@ -292,7 +292,7 @@ class ClientConnection:
         )
 
     async def _list(self, schedule: Schedule) -> None:
-        """List all pages, and check the result unless this broker was replaced meanwhile."""
+        """List all pages and find all keys. Check the result unless this broker was replaced."""
         world, requested_s = self._process.world, self._process.world.loop.time()
         owned = world.owner_process() is self._process
         listed: set[SchedulePlace] = set()
@@ -302,9 +302,13 @@ class ClientConnection:
             if not page.cursor:
                 break
             page = await schedule.list(limit=LISTED_AT_ONCE, cursor=page.cursor)
+        keys = [*world.schedule.keys.by_key]
+        found = await asyncio.gather(*map(schedule.keys.find, keys)) if keys else ()
         if owned and world.owner_process() is self._process:
             clock_ms = max(broker.clock.latest_ms for broker in world.brokers)
-            world.schedule.listed(listed, requested_s, clock_ms)
+            world.schedule.listed(
+                listed, dict(zip(keys, found, strict=True)), requested_s, clock_ms
+            )
 
     def _start(self, work: Any) -> None:
         self._task = asyncio.ensure_future(self._guard(work))

@@ -17,6 +17,7 @@ from broker.api.requests import (
 from magnetar.entry import EntryView, SchedulePlace, parse_prefix
 from magnetar.errors import ConnectionFailed, MagnetarError, OperationTimeout, TopicMoved
 from magnetar.runtime.network import Address
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.sending.batch import Batch, Options
 from magnetar.sending.producer_core import ProducerCore, ProducerLimits
 from tests.sim import messages
@@ -246,11 +247,16 @@ class SimProducer(Client):
                 content = f"{self.name}/{self._number}/".encode()
                 content += b"x" * self.random.randrange(40)
                 due_ms = self._due_ms()
-                batch = core.add(content, self._options(self._number, due_ms))
+                key = None if due_ms is None else self._schedule_key()
+                if key is not None:  # so that the next message of the key often finds it in a run
+                    due_ms += self.random.choice((0, 2_000, 3_500))
+                batch = core.add(content, self._options(self._number, due_ms, key))
                 self._numbers.setdefault(batch, []).append(self._number)
                 world.history.sent(self.name, self._number, world.loop.time(), due_ms is not None)
                 if due_ms is not None:
                     world.schedule.sent((self.name, self._number), due_ms)
+                if key is not None:
+                    world.schedule.keys.sent((self.name, self._number), key, world.loop.time())
                 self._number += 1
             self._wake.set()
             await self.clock.sleep(config.gap_s * self.random.uniform(0.5, 1.5))
@@ -270,13 +276,23 @@ class SimProducer(Client):
         longest_ms = chance.choice((150, 1_200, 1_200, 4_000))
         return self.clock.wall_ms() + chance.randrange(-20, longest_ms)
 
-    def _options(self, number: int, due_ms: int | None) -> Options | None:
+    def _schedule_key(self) -> str | None:
+        count = self.world.config.schedule_keys
+        return f"t{self.random.randrange(count)}" if count and self.random.random() < 0.5 else None
+
+    def _options(self, number: int, due_ms: int | None, schedule_key: str | None) -> Options | None:
         """Return a message's key and delivery time. All producers share one set of keys."""
         keys = self.world.config.key_count
         key = f"k{zlib.crc32(f'{self.name}/{number}'.encode()) % keys}" if keys else None
         if key is None and due_ms is None:
             return None
-        return Options(partition_key=key, deliver_at_ms=due_ms, size_bytes=len(key or ""))
+        return Options(
+            properties={SCHEDULE_KEY_PROPERTY: schedule_key} if schedule_key else None,
+            partition_key=key,
+            deliver_at_ms=due_ms,
+            size_bytes=len(key or "")
+            + (len(SCHEDULE_KEY_PROPERTY + schedule_key) + 8 if schedule_key else 0),
+        )
 
 
 class SimConsumer(Client):

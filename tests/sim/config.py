@@ -68,6 +68,8 @@ REPAIR_SHARE = 0.2
 HAND_OFF_SHARE = 0.25
 FEW_BOOKIES_SHARE = 0.06
 SLOW_MERGES_EVERY = 7
+FIRST_SEED_WITH_KEYS = 10**9
+"""Lower seeds have no schedule keys, so that they keep finding what they once found."""
 REPLACING = ("slow_beside_dead", "replace_and_takeover", "lost_ensemble_write")
 """Faults that need a spare bookie to replace a failed one."""
 COPIES_MATTER = ("slow_beside_dead", "rot_and_restart")
@@ -144,6 +146,8 @@ class Config:
     """The share of delayed messages. If positive, operators change some, and clocks jump."""
     schedule_memory_bytes: int = 1 << 20
     schedule_runs: int = 32
+    schedule_keys: int = 0
+    """If positive, half of the delayed messages have one of this many schedule keys."""
     clock_moves: list[ClockMove] = field(default_factory=list)
     hand_offs: bool = False
     """Whether brokers balance their load, and are drained and stopped."""
@@ -328,6 +332,8 @@ def _draw_schedule(config: Config) -> None:
         )
         for _ in range(chance.choice((0, 2, 6)))
     ]
+    if config.seed >= FIRST_SEED_WITH_KEYS:
+        config.schedule_keys = random.Random(f"{config.seed}/schedule keys").choice((0, 8, 20, 40))
 
 
 def draw_slow_merges(config: Config) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from tests.sim.config import FIRST_SEED_WITH_KEYS
 from tests.sim.objects.plan import FIRST_SEED
 
 
@@ -41,6 +42,13 @@ def _with_store(
     name: str, defect: str, *changes: tuple[str, str, str], workload: str = "cluster"
 ) -> Mutant:
     return replace(_mutant(name, defect, *changes, workload=workload), min_seed=FIRST_SEED)
+
+
+def _with_keys(
+    name: str, defect: str, *changes: tuple[str, str, str], workload: str = "cluster"
+) -> Mutant:
+    mutant = _mutant(name, defect, *changes, workload=workload)
+    return replace(mutant, min_seed=FIRST_SEED_WITH_KEYS)
 
 
 CATALOG: tuple[Mutant, ...] = (
@@ -2286,6 +2294,72 @@ CATALOG: tuple[Mutant, ...] = (
             "        if head[0] % (1 << 62) <= now_ms:\n",
         ),
         workload="half_messages",
+    ),
+    _with_keys(
+        "schedule_key_overtakes_a_write",
+        "N1: a message does not replace one with its key that is still being written",
+        (
+            "broker/topic/schedule/keys/admission.py",
+            "if self._core.is_arriving(digest):",
+            "if False:",
+        ),
+    ),
+    _with_keys(
+        "schedule_key_replaces_only_in_memory",
+        "N1: recovery forgets which messages a record has replaced",
+        (
+            "broker/topic/schedule/core.py",
+            "self._replaced(replayed, replacing, _digests(batch))",
+            "self._replaced(replayed, Replacing(replacing.version, (), ()), _digests(batch))",
+        ),
+    ),
+    _with_keys(
+        "schedule_key_overtakes_firing",
+        "N1: a replacement is confirmed while the old message is on its way to the log",
+        ("broker/topic/schedule/keys/admission.py", "return is_firing or self", "return self"),
+    ),
+    _with_keys(
+        "schedule_key_last_arrival_stays",
+        "N2: a copy replaces a message with a higher version",
+        ("broker/topic/schedule/keys/admission.py", "if entry.version > version:", "if False:"),
+        ("broker/topic/schedule/keys/admission.py", "elif entry.version < version:", "else:"),
+        workload="sites",
+    ),
+    _with_keys(
+        "schedule_key_not_moved",
+        "N3: the entry of a key keeps the time from before a move",
+        (
+            "broker/topic/schedule/requests.py",
+            "version = entry.version if entry is not None and entry.place == place else None",
+            "version = None",
+        ),
+    ),
+    _with_keys(
+        "schedule_key_older_entry_merged",
+        "N3: a merge keeps the oldest entry of a key",
+        (
+            "broker/topic/schedule/runs/scan.py",
+            "(entry.digest, -entry.mark.sequence,",
+            "(entry.digest, entry.mark.sequence,",
+        ),
+    ),
+    _with_keys(
+        "schedule_key_uncovered_by_deletion",
+        "N3: a run is deleted although it hides the older entry of a key",
+        (
+            "broker/topic/schedule/compaction.py",
+            "if keys and other_keys and keys.highest_sequence > other_keys.lowest_sequence:",
+            "if False:",
+        ),
+    ),
+    _with_keys(
+        "schedule_key_delivered",
+        "N5: a received message has its key, so a retry of it replaces a newer message",
+        (
+            "client/magnetar/entry/gather.py",
+            "if deliver_at_ms is None and columns.properties:",
+            "if False:",
+        ),
     ),
     _mutant(
         "restore_skips_a_fixed_gap",

@@ -29,6 +29,12 @@ TESTS = {
     "::test_an_object_that_is_damaged_or_deleted_during_the_lag_is_uploaded_again",
     "replaced_acks_kept": "tests/ledger/test_ack_tracker.py"
     "::test_responses_of_a_replaced_bookie_are_dropped_above_the_lac",
+    "schedule_key_delivered": "tests/broker/topic/schedule/test_keys.py"
+    "::test_a_received_message_that_is_sent_again_replaces_nothing",
+    "schedule_key_overtakes_firing": "tests/broker/topic/schedule/test_keys.py"
+    "::test_a_replacement_is_confirmed_only_after_a_firing_message_is_in_the_log",
+    "schedule_key_uncovered_by_deletion": "tests/broker/topic/schedule/test_keys.py"
+    "::test_a_run_stays_while_it_hides_an_older_message_of_a_key",
     "schedule_trimmed_by_its_end": "tests/broker/topic/schedule/test_recover.py"
     "::test_a_closed_ledger_of_the_schedule_stays_while_its_messages_wait",
     "unindexed_group_seen_as_its_first_entry": "tests/bookie/test_late_index.py"

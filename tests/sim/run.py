@@ -45,7 +45,7 @@ WORKLOADS = (
 )
 MIN_ACKNOWLEDGED = 300
 MIN_FAULTS = 3
-MAX_FIRST_SEED = 10**9
+MAX_FIRST_SEED = 10**10
 MIN_RARE_SHARE = 0.01
 MIN_SEEDS_FOR_RARITY_CHECK = 500
 """With fewer seeds a rare state may be missing by chance."""

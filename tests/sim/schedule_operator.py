@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 AT_ONCE = 3
 CANCELLED_AT_ONCE = 4
 LISTING_SHARE = 0.1
+KEYS_SPARED_SHARE = 0.9
+"""Messages with schedule keys are seldom cancelled, so that they wait until they are replaced."""
 
 
 class Operator(Client):
@@ -78,6 +80,14 @@ class Operator(Client):
         found = waiting if waiting and chance.random() < 0.8 else found
         if not found:
             return None
+        keys = self.world.schedule.keys
+        if keys.by_key and chance.random() < KEYS_SPARED_SHARE:
+            newest = [one for one in found if keys.is_newest(one.name)]
+            if newest and chance.random() < 0.3:
+                return Change((chance.choice(newest).name,), now_ms + chance.randrange(4_000))
+            found = [one for one in found if keys.key_of(one.name) is None]
+            if not found or chance.random() < 0.3:
+                return Change((), NEVER)
         if chance.random() < 0.5:
             number = min(len(found), chance.randrange(1, CANCELLED_AT_ONCE + 1))
             return Change(tuple(one.name for one in chance.sample(found, number)), NEVER)

@@ -8,23 +8,22 @@ the log are checked.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
 
 from broker.topic.schedule.interface import ScheduleResult
+from broker.topic.schedule.keys.requests import Keyed
 from broker.topic.schedule.records import BatchScheduled, Cancelled, Target, decode_schedule_record
 from ledger.wire import AddRequest
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
 from metadata.topics import TopicRecord
 from tests.sim.history import Place
+from tests.sim.schedule_keys import KeyWatch, Name
 
 MAX_VIOLATIONS = 20
 NEVER = None
 """The due time of a cancelled message."""
 BEHIND_A_RUN = "scheduled message changed that is in a run"
-
-Name = tuple[str, int]
-"""A message's producer and number."""
 
 
 @dataclass(slots=True)
@@ -69,6 +68,7 @@ class ScheduleWatch:
     counts: Counter[str]
     messages: dict[Name, Delayed] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)
+    keys: KeyWatch = field(default_factory=KeyWatch)
     _marks: dict[SchedulePlace, list[tuple[int, ScheduleMark]]] = field(default_factory=dict)
     """For each schedule id, the requested due times and their marks in the firing order."""
     _sent: dict[Place, tuple[float, int]] = field(default_factory=dict)
@@ -85,6 +85,7 @@ class ScheduleWatch:
         """Record the receipt of a delayed message."""
         message = self.messages[name]
         message.place, message.changed_s = place, now_s
+        self.keys.stored(name, place, now_s)
 
     def requested(self, change: Change) -> None:
         """Record a request, which may take effect from now on."""
@@ -107,7 +108,7 @@ class ScheduleWatch:
             self.counts[f"schedule result {result.value}"] += 1
             match result:
                 case ScheduleResult.CANCELLED:
-                    if NEVER not in message.due_ms:
+                    if not self.may_be_cancelled(name):
                         self._report(f"{name} was reported as cancelled without such a request")
                     message.due_ms = {NEVER}
                 case ScheduleResult.MOVED:
@@ -122,12 +123,22 @@ class ScheduleWatch:
                 case ScheduleResult.UNKNOWN if by_owner:
                     message.unknown_s = now_s
 
-    def listed(self, places: set[SchedulePlace], requested_s: float, clock_ms: int) -> None:
-        """Check the owner's listing.
+    def listed(
+        self,
+        places: set[SchedulePlace],
+        by_key: dict[str, Keyed | None],
+        requested_s: float,
+        clock_ms: int,
+    ) -> None:
+        """Check the owner's listing, and what it has found for each schedule key.
 
         `clock_ms` is the highest time on any broker's clock so far.
         """
+        for name in self.keys.outdated(by_key, requested_s):
+            self._report(f"{name} was replaced, and found by its key at {requested_s}", "N3")
         for message in self.messages.values():
+            if message.place in places and self.keys.replaced_s(message.name) < requested_s:
+                self._report(f"{message.name} was replaced, and listed at {requested_s}", "N1")
             if message.changing or message.changed_s >= requested_s or len(message.due_ms) > 1:
                 continue
             (due_ms,) = message.due_ms
@@ -137,13 +148,19 @@ class ScheduleWatch:
                 due_ms is not NEVER
                 and due_ms > clock_ms
                 and message.place is not None
-                and (message.place not in places)
+                and not self.keys.may_be_replaced(message.name)
             ):
-                self._report(f"{message.name} waits, and was not listed at {requested_s}")
+                if message.place not in places:
+                    self._report(f"{message.name} waits, and was not listed at {requested_s}")
+                key = self.keys.key_of(message.name)
+                if key and not (by_key[key] and by_key[key].message):
+                    self._report(f"{message.name} waits, and its key has {by_key[key]}", "N3")
 
-    def may_be_cancelled(self, name: Name) -> bool:
+    def may_be_cancelled(self, name: Name, replaced_by: Container[Name] | None = None) -> bool:
         message = self.messages.get(name)
-        return message is not None and NEVER in message.due_ms
+        return message is not None and (
+            NEVER in message.due_ms or self.keys.may_be_replaced(name, replaced_by)
+        )
 
     # --- entries sent to bookies
 
@@ -257,8 +274,10 @@ class ScheduleWatch:
 
     def _check_message(self, message: Delayed, place: Place | None, delivered: bool) -> None:
         name = message.name
-        if not (delivered or place or NEVER in message.due_ms):
+        if not (delivered or place or self.may_be_cancelled(name)):
             self._report(f"{name}, due at {message.due_ms}, is lost")
+        if place and self._sent[place][0] > (replaced_s := self.keys.replaced_s(name)):
+            self._report(f"{name} was replaced at {replaced_s} but fired later", "N1")
         if message.delivered_s is not None:
             if not (delivered or place):
                 self._report(f"{name} was reported as delivered but is not in the log")
@@ -280,9 +299,9 @@ class ScheduleWatch:
                 self._report(f"{producer}/{number} at {message.place} after {last[producer]}")
             last[producer] = message.place, number
 
-    def _report(self, violation: str) -> None:
+    def _report(self, violation: str, rule: str = "I19") -> None:
         if len(self.violations) < MAX_VIOLATIONS:
-            self.violations.append(f"I19 {violation}")
+            self.violations.append(f"{rule} {violation}")
 
 
 def _name(view: EntryView, index: int) -> Name:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from math import inf
 
 from tests.sim.backups.restored import RestoredWorld
 from tests.sim.backups.watch import Backup
@@ -23,6 +24,7 @@ class ClientState:
     confirmed: list[Appended]
     acknowledgements_sent: set[Key]
     consumed_durably: set[Key]
+    sent: set[Key]
 
 
 class RestoringClusterWorld(ClusterWorld):
@@ -31,7 +33,7 @@ class RestoringClusterWorld(ClusterWorld):
     def client_state(self) -> ClientState:
         history = self.history
         sent, durable = {*history.acknowledgements_sent}, {*history.consumed_durably}
-        return ClientState([*history.acks], sent, durable)
+        return ClientState([*history.acks], sent, durable, {*history.messages})
 
     async def check_restore(self, backup: Backup) -> None:
         restored = RestoredWorld(self, backup)
@@ -60,12 +62,16 @@ class RestoringClusterWorld(ClusterWorld):
         self, backup: Backup, stored: list[StoredMessage], received: set[Key], dead: set[Key]
     ) -> list[str]:
         confirmed = _keys(backup.before.confirmed)
-        expected = {key for key in confirmed if not self.schedule.may_be_cancelled(key)}
+        schedule, sent = self.schedule, backup.after.sent
+        expected = {key for key in confirmed if not schedule.may_be_cancelled(key, sent)}
+        revived = {key for key in received if schedule.keys.replaced_s(key, confirmed) < inf}
+        revived -= self.history.seen_messages
         skipped = (expected | _keys(stored)) - received - dead - backup.after.acknowledgements_sent
         again = received & backup.before.consumed_durably
         return [
             *(f"{key} is neither delivered nor a dead letter" for key in sorted(skipped)),
             *(f"{key} was acknowledged, and is delivered again" for key in sorted(again)),
+            *(f"{key} was replaced, and is delivered" for key in sorted(revived)),
         ]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import deque
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
@@ -24,6 +25,7 @@ from broker.topic.topic import Topic
 from magnetar.cluster_names import with_clusters
 from magnetar.entry import Columns, EntryView, encode_batch, indexes_of, parse_prefix
 from magnetar.errors import MagnetarError
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from tests.sim.log_owner import TOPIC
 from tests.sim.sites.record import FAR_MS, Sent
 
@@ -35,6 +37,11 @@ PRODUCER = "p"
 SHARED = "shared"
 WITNESS = "witness"
 """A local subscription, which sees every message before it can be deleted."""
+
+
+def _properties(message: Sent) -> Mapping[str, str] | None:
+    named = {SCHEDULE_KEY_PROPERTY: message.key} if message.key else {}
+    return with_clusters(named, message.choice)
 
 
 class Application:
@@ -82,6 +89,8 @@ class Application:
     def _publish(self, producer: ProducerSession) -> list[Sent]:
         messages = self._record.new_batch(self._site.name)
         now_ms = self._broker.clock.wall_ms()
+        for one in messages:
+            one.sent_ms = now_ms
         producer.publish(
             encode_batch(
                 PRODUCER,
@@ -89,7 +98,7 @@ class Application:
                 [self._site.sites.payload(one.number) for one in messages],
                 publish_time_ms=now_ms,
                 columns=Columns(
-                    properties=[with_clusters({}, one.choice) for one in messages],
+                    properties=[_properties(one) for one in messages],
                     deliver_at_ms=[now_ms + one.delay_ms for one in messages if one.delay_ms]
                     or None,
                 ),
@@ -131,7 +140,13 @@ class Application:
         """Cancel or move the messages that would wait too long, and seek when it is time."""
         here, record = self._site.name, self._record
         now_ms = self._broker.clock.wall_ms()
-        for found in (await topic.schedule.list(from_ms=now_ms + FAR_MS // 2)).messages:
+        listed = (await topic.schedule.list(from_ms=now_ms + FAR_MS // 2)).messages
+        record.timers.waiting[here] = sum(one.schedule_key is not None for one in listed)
+        if record.timers.are_released and here == record.names[-1]:
+            for key in dict.fromkeys(one.schedule_key for one in listed if one.schedule_key):
+                if keyed := await topic.schedule.keys.find(key):
+                    await topic.schedule.move(keyed.place, now_ms)
+        for found in (one for one in listed if one.schedule_key is None):
             message = record.sent[found.sequence_id]
             if message.canceller == here:
                 await topic.schedule.cancel([found.place])

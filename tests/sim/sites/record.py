@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import permutations, takewhile
 
 from broker.topic.state.cursor import Cursor
+from tests.sim.sites.timers import Timers
 
 FAR_MS = 3_600_000
 """A message with this delay is cancelled or moved."""
@@ -37,6 +38,9 @@ class Sent:
     consumer: str
     """The cluster that acknowledges the message. Empty means that none does."""
     acknowledged_ms: int = 0
+    sent_ms: int = 0
+    key: str = ""
+    """The schedule key, if the message has one."""
 
 
 class Record:
@@ -58,6 +62,7 @@ class Record:
         """The messages between the backup and the restore, which return after newer ones."""
         self.lost = ""
         """The cluster that is lost for good at the end, once that phase has begun."""
+        self.timers = Timers(seed)
         self.sent: list[Sent] = []
         self.logs: dict[str, dict[int, Sent]] = {name: {} for name in self.names}
         self.claims: dict[tuple[str, str, int], int] = {}
@@ -77,8 +82,18 @@ class Record:
         return cluster != self.latecomer or self.is_half_way
 
     def new_batch(self, origin: str) -> list[Sent]:
+        if keys := self.timers.draw_batch():
+            return [self._new_timer(origin, key) for key in keys]
         delayed = self._chance.random() < self._delayed_share
         return [self._new(origin, delayed) for _ in range(self._chance.randrange(1, 7))]
+
+    def _new_timer(self, origin: str, key: str) -> Sent:
+        clusters = [origin, *(name for name in self.names if name != origin)]
+        consumer = origin if self.trims else ""
+        self.sent.append(
+            Sent(len(self.sent), origin, None, clusters, 2 * FAR_MS, "", consumer, key=key)
+        )
+        return self.sent[-1]
 
     def _new(self, origin: str, delayed: bool) -> Sent:
         chance, choice = self._chance, None
@@ -139,10 +154,12 @@ class Record:
         """Yield the violations of idle clusters, given their cursors of the shared subscription."""
         yield from self._violations
         stored = {one.number for log in self.logs.values() for one in log.values()}
+        yield from self.timers.check(self.sent, stored)
         for name, log in self.logs.items():
             times = Counter(one.number for one in log.values())
             for one in self.sent:
-                exists = (one.acknowledged_ms > 0 or one.number in stored) and not one.canceller
+                is_owed = one.acknowledged_ms > 0 and not one.key
+                exists = (is_owed or one.number in stored) and not one.canceller
                 if times[one.number] != (exists and name in one.clusters):
                     yield f"I21 {name} has {times[one.number]} of {one}"
             for origin in self.names:

@@ -109,7 +109,9 @@ class Site(ClusterWorld):
         return ["compared" in one.waiting for one in links] == [False] and self._has_passed_on()
 
     def is_at_rest(self) -> bool:
-        return self._has_passed_on() and not self.served.schedule.count
+        timers = self.sites.record.timers
+        waiting = 0 if timers.are_released else timers.waiting.get(self.name, 0)
+        return self._has_passed_on() and self.served.schedule.count == waiting
 
     def _has_passed_on(self) -> bool:
         topic = self.served
@@ -229,6 +231,9 @@ class SitesWorld:
             "enough is published", lambda: record.acknowledged >= TARGET and not record.seeker
         )
         await self._come_to_rest()
+        if record.timers.keys:
+            record.timers.are_released = True
+            await self._come_to_rest()
         cursors = {one.name: one.served.state.subscriptions[SHARED].cursor for one in sites}
         rested_ms = sites[0].brokers[0].clock.wall_ms()
         await self._until(

@@ -19,6 +19,7 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.runtime.clock import SystemClock
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.schema_info import SchemaInfo
 from magnetar.topic import TopicName
 from metadata.ledgers import LedgerRepository
@@ -230,6 +231,40 @@ async def test_names_hold_in_a_restored_partitioned_topic(site):
     waiting = (await client.admin.schedule.list("copy")).messages
     assert [one.scheduled_id for one in waiting] == [new]
     assert await client.admin.schedule.count("t") == 2
+
+
+@pytest.mark.parametrize("new_topic", [None, "copy"])
+@pytest.mark.parametrize("is_sorted", [False, True])
+async def test_schedule_keys_name_the_same_messages(site, is_sorted, new_topic):
+    client, name = site.client, new_topic or "t"
+
+    async def send_named(topic, *payloads):
+        for payload in payloads:
+            named = {SCHEDULE_KEY_PROPERTY: payload[:1].decode()}
+            (sent,) = await send(client, topic, payload, properties=named, deliver_after=3_600)
+        return sent
+
+    await (await client.subscribe("t", "s")).close()
+    moved = await send_named("t", b"a1", b"b1", b"c1", b"d1")
+    topic = await site.loaded("t")
+    if is_sorted:
+        topic.schedule.reduce()
+        await eventually(lambda: topic.log.managed.record.schedule_covered_sequence)
+    await send_named("t", b"a2", b"a3", b"b2")
+    await client.admin.schedule.move("t", moved, 1 << 42)
+    await back_up(client)
+    await send_named("t", b"a4")
+    if new_topic is None:
+        await client.admin.topics.delete("t", force=True)
+
+    await restored(client, "t", new_topic=new_topic)
+    await send_named(name, b"b3", b"c2", b"d2")
+    schedule = (await site.loaded(name)).schedule
+    assert schedule.count == 4
+    for key in "abcd":
+        await schedule.move((await schedule.keys.find(key)).place, 1)
+    await eventually(lambda: schedule.unlogged, 0)
+    assert await backlog(client, name) == [b"a3", b"b3", b"c2", b"d2"]
 
 
 @pytest.mark.parametrize("is_trimmed", [False, True])

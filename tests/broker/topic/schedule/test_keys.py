@@ -22,6 +22,7 @@ from magnetar.entry.headers import encode_headers
 from magnetar.errors import InvalidArgument, NotSupported
 from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, SCHEDULED_AS_PROPERTY
 from metadata.levels import LEVEL
+from tests.broker import backing_up
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
     pass_time,
@@ -84,6 +85,26 @@ async def test_only_the_last_message_of_a_key_fires(is_flushed: bool, is_taken_o
         found = await schedule.keys.find("a")
         assert found and found.state is State.TAKEN
         assert await schedule.keys.find("never sent") is None
+
+
+async def test_a_restored_cluster_has_the_keys_of_the_backup() -> None:
+    async with world() as made, world() as target:
+        node = await backing_up.broker(made)
+        publisher, due_ms = await Publisher.open(node, "p"), node.clock.wall_ms() + HOUR_MS
+        await send(publisher, ("a", b"a1", due_ms), ("b", b"b1", due_ms), ("c", b"c1", due_ms))
+        await flushed(await node.topic())
+        await send(publisher, ("a", b"a2", due_ms), ("b", b"b2", due_ms))
+        await backing_up.backed_up(node)
+        await send(publisher, ("a", b"too late", due_ms))
+        await backing_up.restore(target, made.object_store)
+
+        copy = await target.broker()
+        await send(await Publisher.open(copy, "q"), ("b", b"b3", due_ms), ("c", b"c2", due_ms))
+        schedule = (await copy.topic()).schedule
+        assert schedule.count == 3
+        await pass_time(copy, 2 * HOUR_MS)
+        await eventually(lambda: schedule.unlogged, 0)
+        assert [one.payload for one in await stored(copy)] == [b"a2", b"b3", b"c2"]
 
 
 async def test_a_resend_replaces_nothing_newer() -> None:
@@ -172,6 +193,21 @@ def test_a_header_of_amqp_is_no_key() -> None:
     )
     batch = amqp.encode_messages([message], "p", 0, 1, 0, [HOUR_MS])
     assert EntryView(batch).properties(0) == {"b": "c"}
+
+
+async def test_a_run_stays_while_it_hides_an_older_message_of_a_key() -> None:
+    async with world() as made:
+        node = await made.broker("b1", limits=BrokerLimits(schedule_entry_pause_ms=0))
+        publisher, topic = await Publisher.open(node, "p"), await node.topic()
+        await send(publisher, ("b", b"keeps the first run", 1 << 42))
+        for count in (1, 2):
+            receipt = await send(publisher, ("a", b"", node.clock.wall_ms() + HOUR_MS))
+            await flushed(topic)
+            await pass_time(node, 2 * HOUR_MS)
+            await until_stored(node, count)
+        await maintained(topic)
+        found = await topic.schedule.keys.find("a")
+        assert found and found.place == place_of(receipt)
 
 
 async def test_a_steady_stream_of_keys_keeps_only_the_runs_with_waiting_messages() -> None:
