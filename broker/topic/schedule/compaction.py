@@ -395,19 +395,25 @@ class Compactor:
     async def _kept_keys(
         self, runs: Sequence[SortedRun], waiting: Sequences
     ) -> AsyncIterator[KeyEntry]:
-        """Yield the keys of the merged messages, and those that may hide another run's entry."""
+        """Yield the keys of the merged messages, and those that hide another run's entry."""
         others = [
-            keys
+            scan.KeySearch(self._reader, run)
             for run in self._core.runs.values()
-            if run not in runs and (keys := run.footer.keys)
+            if run.footer.keys and run not in runs
         ]
         async for entry in scan.keys(self._reader, runs):
-            if entry.mark.sequence in waiting or any(
-                other.lowest_sequence < entry.mark.sequence
-                and other.block_of(entry.digest) is not None
-                for other in others
-            ):
+            if entry.mark.sequence in waiting or await self._hides(entry, others):
                 yield entry
+
+    async def _hides(self, entry: KeyEntry, others: Sequence[scan.KeySearch]) -> bool:
+        for other in others:
+            try:
+                if other.run.ledger_id in self._core.runs and await other.has_older(entry):
+                    return True
+            except MagnetarError:
+                if other.run.ledger_id in self._core.runs:  # else it was deleted meanwhile
+                    raise
+        return False
 
 
 def _overrides(run: SortedRun, other: SortedRun) -> bool:

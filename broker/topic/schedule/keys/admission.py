@@ -19,7 +19,7 @@ from broker.topic.schedule.keys.naming import digest_of, new_version
 from broker.topic.schedule.loading import RETRY_S
 from broker.topic.schedule.records import Replacing, Target
 from broker.topic.schedule.runs.blocks import Status
-from broker.topic.schedule.runs.keys import KeyEntry
+from broker.topic.schedule.runs.keys import KeyEntry, KeyFilter, any_may_hold
 from broker.topic.schedule.runs.reader import RunReader
 from broker.topic.schedule.runs.run import SortedRun
 from magnetar.concurrency.together import all_done
@@ -66,6 +66,7 @@ class Admission:
         self._queue: deque[_Held] = deque()
         self._size_bytes = 0
         self._runs: list[SortedRun] = []
+        self._filters: list[KeyFilter] = []
         self._found: dict[bytes, _Holder | None] = {}
         """What `_runs` say about the keys of the first batches."""
         self._reading: asyncio.Task[None] | None = None
@@ -101,7 +102,7 @@ class Admission:
         while self._queue and self._reading is None and not self._stopped:
             held = self._queue[0]
             if self._runs != (runs := list(self._core.runs.values())):
-                self._runs, self._found = runs, {}
+                self._use(runs)
             if any(map(self._is_unread, held.last)):
                 self._reading = asyncio.get_running_loop().create_task(
                     self._read(), name="schedule keys"
@@ -116,14 +117,19 @@ class Admission:
                 self._found.pop(digest, None)
             held.write(held.batch, replacing)
         if not self._queue and self._runs:
-            self._runs, self._found = [], {}
+            self._use([])
+
+    def _use(self, runs: list[SortedRun]) -> None:
+        self._runs, self._found = runs, {}
+        self._filters = [run.footer.keys.filter for run in runs if run.footer.keys]
 
     def _is_unread(self, digest: bytes) -> bool:
-        return (
-            digest not in self._found
-            and self._core.key_entry(digest) is None
-            and any(run.keys_block_of(digest) is not None for run in self._runs)
-        )
+        if digest in self._found or self._core.key_entry(digest) is not None:
+            return False
+        if any_may_hold(self._filters, digest):
+            return True
+        self._found[digest] = None
+        return False
 
     def _holder(self, digest: bytes) -> _Holder | None:
         entry = self._core.key_entry(digest)

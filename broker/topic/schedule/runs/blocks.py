@@ -24,6 +24,8 @@ from __future__ import annotations
 import struct
 import zlib
 from array import array
+from bisect import bisect_left
+from collections.abc import Iterator
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
@@ -229,6 +231,36 @@ def decode_tombstones(data: Buffer) -> MarkBlock:
         raise CorruptRecord(f"cannot decode a block of tombstones: {error}") from error
 
 
+@dataclass(frozen=True, slots=True)
+class NameBlock:
+    """A block of the message id index. A look-up builds only the entry that it finds."""
+
+    ledger_ids: array[int]
+    entry_ids: array[int]
+    batch_indexes: array[int]
+    dues_ms: array[int]
+    sequences: array[int]
+    statuses: bytes
+
+    def __iter__(self) -> Iterator[Name]:
+        places = map(
+            SchedulePlace, self.ledger_ids, self.entry_ids, self.batch_indexes, strict=True
+        )
+        marks = map(ScheduleMark, self.dues_ms, self.sequences, strict=True)
+        return map(Name, places, marks, map(Status, self.statuses), strict=True)
+
+    def find(self, place: SchedulePlace) -> Name | None:
+        count = len(self.statuses)
+        at = bisect_left(range(count), place, key=self._place)
+        if at == count or self._place(at) != place:
+            return None
+        mark = ScheduleMark(self.dues_ms[at], self.sequences[at])
+        return Name(place, mark, Status(self.statuses[at]))
+
+    def _place(self, at: int) -> SchedulePlace:
+        return SchedulePlace(self.ledger_ids[at], self.entry_ids[at], self.batch_indexes[at])
+
+
 def encode_names(names: list[Name]) -> bytes:
     columns = (
         column_bytes(array("q", [name.place.ledger_id for name in names])),
@@ -241,7 +273,7 @@ def encode_names(names: list[Name]) -> bytes:
     return _with_checksum(Kind.NAMES, len(names), zlib.compress(b"".join(columns), 1))
 
 
-def decode_names(data: Buffer) -> list[Name]:
+def decode_names(data: Buffer) -> NameBlock:
     """Decode a block of the message id index. Raises CorruptRecord."""
     count, rest = _verify_header(data, Kind.NAMES)
     try:
@@ -256,20 +288,13 @@ def decode_names(data: Buffer) -> list[Name]:
         indexes = read_column(unpacked, 16 * count, "I", count)
         dues_ms = read_column(unpacked, 20 * count, "q", count)
         sequences = read_column(unpacked, 28 * count, "q", count)
-        statuses = [Status(status) for status in unpacked[36 * count :]]
+        statuses = bytes(unpacked[36 * count :])
+        Status(max(statuses, default=0))
     except (InvalidFrame, ValueError, zlib.error) as error:
         raise CorruptRecord(
             f"cannot decode a block in the index of delayed messages: {error}"
         ) from error
-    return [
-        Name(SchedulePlace(*place), ScheduleMark(*mark), status)
-        for place, mark, status in zip(
-            zip(ledger_ids, entry_ids, indexes, strict=True),
-            zip(dues_ms, sequences, strict=True),
-            statuses,
-            strict=True,
-        )
-    ]
+    return NameBlock(ledger_ids, entry_ids, indexes, dues_ms, sequences, statuses)
 
 
 def encode_keys(block: KeyBlock) -> bytes:

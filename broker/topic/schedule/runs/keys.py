@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 from magnetar.entry import ScheduleMark, SchedulePlace
 
 ROW: Final = struct.Struct("<16sqqqqqI")
-FILTER_ITEMS_PER_WORD: Final = 4
+FILTER_ITEMS_PER_WORD: Final = 2
 MAX_FILTER_WORDS: Final = 1 << 18
-"""A run with more than a million keys gets a less exact filter instead of a larger one."""
+"""A run with more than half a million keys gets a less exact filter instead of a larger one."""
 
 
 class KeyEntry(NamedTuple):
@@ -60,7 +60,7 @@ class KeyBlock:
 
 @dataclass(frozen=True, slots=True)
 class KeyFilter:
-    """A Bloom filter in which a digest sets four bits of one word."""
+    """A Bloom filter in which a digest sets six bits of one word."""
 
     words: array[int]
 
@@ -68,18 +68,24 @@ class KeyFilter:
     def sized_for(cls, count: int) -> KeyFilter:
         return cls(array("q", [0]) * min(count // FILTER_ITEMS_PER_WORD + 1, MAX_FILTER_WORDS))
 
-    def _spot(self, digest: bytes) -> tuple[int, int]:
-        a, b, c, d = digest[-4:]
-        word = int.from_bytes(digest[-8:-4], "little") % len(self.words)
-        return word, 1 << a % 63 | 1 << b % 63 | 1 << c % 63 | 1 << d % 63
-
     def add(self, digest: bytes) -> None:
-        word, bits = self._spot(digest)
-        self.words[word] |= bits
+        number, bits = _spot(digest)
+        self.words[number % len(self.words)] |= bits
 
     def may_hold(self, digest: bytes) -> bool:
-        word, bits = self._spot(digest)
-        return self.words[word] & bits == bits
+        return any_may_hold((self,), digest)
+
+
+def any_may_hold(filters: Iterable[KeyFilter], digest: bytes) -> bool:
+    """Return whether any filter may have the digest. Each new key is checked against all runs."""
+    number, bits = _spot(digest)
+    return any(one.words[number % len(one.words)] & bits == bits for one in filters)
+
+
+def _spot(digest: bytes) -> tuple[int, int]:
+    a, b, c, d, e, f = digest[-6:]
+    bits = 1 << a % 63 | 1 << b % 63 | 1 << c % 63 | 1 << d % 63 | 1 << e % 63 | 1 << f % 63
+    return int.from_bytes(digest[-10:-6], "little"), bits
 
 
 @dataclass(frozen=True, slots=True)

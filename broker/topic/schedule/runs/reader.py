@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
@@ -15,6 +14,7 @@ from broker.topic.schedule.runs.blocks import (
     Index,
     MarkBlock,
     Name,
+    NameBlock,
     Status,
     decode_footer,
     decode_keys,
@@ -45,7 +45,7 @@ class RunReader:
 
     def __init__(self, store: RunStore) -> None:
         self._store = store
-        self._names = LRUCache[tuple[LedgerId, int], list[Name]](NAME_BLOCKS)
+        self._names = LRUCache[tuple[LedgerId, int], NameBlock](NAME_BLOCKS)
 
     async def open(self, run: ScheduleRun, after: ScheduleMark) -> SortedRun:
         """Open a sorted run, and position its cursors just past the sort key `after`."""
@@ -64,7 +64,7 @@ class RunReader:
     async def tombstones(self, run: SortedRun, number: int) -> MarkBlock:
         return decode_tombstones(await self._entry(run, run.first_tombstones + number))
 
-    async def names(self, run: SortedRun, number: int) -> list[Name]:
+    async def names(self, run: SortedRun, number: int) -> NameBlock:
         key = run.ledger_id, number
         names = self._names.get(key)
         if names is None:
@@ -96,9 +96,7 @@ class RunReader:
         number = run.names_block_of(place)
         if number is None:
             return None
-        names = await self.names(run, number)
-        at = bisect_left(names, place, key=lambda name: name.place)
-        return names[at] if at < len(names) and names[at].place == place else None
+        return (await self.names(run, number)).find(place)
 
     async def message(self, runs: Iterable[SortedRun], mark: ScheduleMark) -> Due | None:
         """Return the message with the sort key `mark`, or None if these sorted runs lack it.

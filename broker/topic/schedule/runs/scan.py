@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 
 from broker.topic.schedule.runs.blocks import MarkBlock, Name
 from broker.topic.schedule.runs.due import Due
-from broker.topic.schedule.runs.keys import KeyEntry
+from broker.topic.schedule.runs.keys import KeyBlock, KeyEntry
 from broker.topic.schedule.runs.reader import RunReader, resolved
 from broker.topic.schedule.runs.run import SortedRun, block_of, position_after
 from magnetar.entry import ScheduleMark
@@ -144,6 +144,28 @@ async def keys(reader: RunReader, runs: Sequence[SortedRun]) -> AsyncIterator[Ke
             yield entry
         before = digest
         await push_next(stream)
+
+
+class KeySearch:
+    """Looks up keys in one sorted run. In the order of their digests, it reads no block twice."""
+
+    def __init__(self, reader: RunReader, run: SortedRun) -> None:
+        self.run = run
+        self._reader = reader
+        self._number = -1
+        self._block = KeyBlock(b"")
+
+    async def has_older(self, entry: KeyEntry) -> bool:
+        """Return whether the run lists an earlier message with the key of `entry`."""
+        index = self.run.footer.keys
+        if index is None or index.lowest_sequence > entry.mark.sequence:
+            return False
+        if (number := index.block_of(entry.digest)) is None:
+            return False
+        if number != self._number:
+            self._block, self._number = await self._reader.keys(self.run, number), number
+        found = self._block.find(entry.digest)
+        return found is not None and found.mark.sequence < entry.mark.sequence
 
 
 async def _keys_of(reader: RunReader, run: SortedRun) -> AsyncIterator[KeyEntry]:

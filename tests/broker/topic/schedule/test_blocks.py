@@ -100,14 +100,16 @@ def test_golden_blocks_are_read_as_ever() -> None:
     assert ([*block.dues_ms], [*block.sequences]) == ([8, 9], [6, 5])
     assert block.view.origin(0).scheduled == SchedulePlace(3, 4, 1)
     assert [*map(ScheduleMark, tombstones.dues_ms, tombstones.sequences, strict=False)] == MARKS
-    assert decode_names(stored("run_names")) == NAMES
+    assert [*decode_names(stored("run_names"))] == NAMES
     assert decode_footer(stored("run_foot")) == build()[1]
     assert [*decode_keys(stored("run_keys"))] == KEYS
     assert decode_footer(stored("run_foot_with_keys")) == build(KEYS)[1]
 
 
 def test_names_come_back() -> None:
-    assert decode_names(encode_names(NAMES)) == NAMES
+    block = decode_names(encode_names(NAMES))
+    assert [*block] == [block.find(name.place) for name in NAMES] == NAMES
+    assert block.find(SchedulePlace(3, 3, 9)) is block.find(SchedulePlace(3, 4, 3)) is None
 
 
 @pytest.mark.parametrize("name", BLOCKS)
@@ -139,7 +141,7 @@ def test_a_footer_locates_everything() -> None:
         ScheduleMark(22, 2),
     )
     assert decode_tombstones(bodies[run.first_tombstones]).dues_ms[0] == 20
-    assert decode_names(bodies[run.first_names])[0] == NAMES[0]
+    assert decode_names(bodies[run.first_names]).find(NAMES[0].place) == NAMES[0]
     assert run.names_block_of(SchedulePlace(3, 4, 2)) == 1
     assert run.names_block_of(SchedulePlace(3, 3, 9)) is None
     assert footer.names.changed.holds(SchedulePlace(3, 4, 1))

@@ -210,6 +210,25 @@ async def test_a_run_stays_while_it_hides_an_older_message_of_a_key() -> None:
         assert found and found.place == place_of(receipt)
 
 
+async def test_a_merge_drops_ended_keys_that_only_a_filter_takes_for_older_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(KeyFilter, "may_hold", lambda _filter, _digest: True)
+    async with world() as made:
+        node = await made.broker("b1", limits=BrokerLimits(schedule_entry_pause_ms=0))
+        publisher, topic = await Publisher.open(node, "p"), await node.topic()
+        await send(publisher, *((f"old {number}", b"", 1 << 42) for number in range(20)))
+        await flushed(topic)
+        ended = ["old 0", *(f"new {number}" for number in range(20))]
+        await send(publisher, *((key, b"", node.clock.wall_ms() + HOUR_MS) for key in ended))
+        await flushed(topic)
+        await pass_time(node, 2 * HOUR_MS)
+        await until_stored(node, len(ended))
+        runs = topic.schedule.core.runs
+        await topic.schedule._compactor.merge([*runs.values()][1:])
+        assert [run.footer.keys and run.footer.keys.count for run in runs.values()] == [20, 1]
+
+
 async def test_a_steady_stream_of_keys_keeps_only_the_runs_with_waiting_messages() -> None:
     async with world() as made:
         node = await made.broker("b1", limits=BrokerLimits(schedule_entry_pause_ms=0))
@@ -248,7 +267,7 @@ def test_the_filter_spares_most_reads_and_has_a_largest_size() -> None:
     for number in range(4_000):
         keys.add(digest_of(f"in {number}"))
     assert all(keys.may_hold(digest_of(f"in {number}")) for number in range(4_000))
-    assert sum(keys.may_hold(digest_of(f"out {number}")) for number in range(4_000)) < 60
+    assert sum(keys.may_hold(digest_of(f"out {number}")) for number in range(4_000)) < 10
     assert len(KeyFilter.sized_for(10**9).words) == MAX_FILTER_WORDS
 
 
