@@ -182,7 +182,8 @@ class Admission:
         entry = await self._reader.find_key(self._runs, digest)
         in_runs = None
         if entry is not None and entry.mark > self._core.taken_up_to:
-            name = await self._reader.find(self._runs, entry.place)
+            runs = [run for run in self._runs if run.names_block_of(entry.place) is not None]
+            name = await self._reader.find(runs, entry.place)
             if name is not None and name.status is not Status.CANCELLED:
                 in_runs = name.mark
         self._found[digest] = None if entry is None else _Holder(entry, in_runs)
