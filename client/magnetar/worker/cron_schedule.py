@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from datetime import datetime
+from datetime import datetime, timedelta
+from typing import Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 
 from magnetar.errors import InvalidArgument
+
+MAX_SHIFT_S: Final = 3 * 3_600
+"""No change of the clocks for summer is larger."""
 
 
 class CronSchedule:
@@ -34,15 +38,35 @@ class CronSchedule:
         # cronsim allows for summer time only with five fields, so the seconds are added here.
         self._seconds = sorted(parsed.seconds)
         self._minutes = " ".join(parsed.parts[1:])
+        self._has_fixed_times = not any(one.startswith("*") for one in parsed.parts[1:3])
+        """Such a job ticks once for each time, even if the clocks skip or repeat it, as in cron."""
         self.text = f"{' '.join(expression.split())} {zone}"
 
     def local(self, time_s: int) -> datetime:
         return datetime.fromtimestamp(time_s, self.zone)
 
     def next_after(self, time_s: int) -> int:
-        minutes = CronSim(self._minutes, self.local(time_s - time_s % 60 - 1))
-        ticks = (int(minute.timestamp()) + one for minute in minutes for one in self._seconds)
-        return next(tick for tick in ticks if tick > time_s)
+        minute_s = self._first_minute(time_s - self._seconds[-1])
+        return next(minute_s + one for one in self._seconds if minute_s + one > time_s)
+
+    def _first_minute(self, after_s: int) -> int:
+        if self._has_fixed_times:
+            starts = (int(one.timestamp()) for one in CronSim(self._minutes, self.local(after_s)))
+            return next(one for one in starts if one > after_s)
+        # In a zone, cronsim misses ticks if the clocks change by half an hour, or not on the hour.
+        # It therefore lists the times on the clock, and each happens once, twice or never.
+        earliest = min(
+            self.local(after_s + one).replace(tzinfo=None) - timedelta(seconds=one)
+            for one in (0, MAX_SHIFT_S)
+        )
+        found: list[int] = []
+        for shown in CronSim(self._minutes, earliest):
+            first, last = (int(shown.replace(tzinfo=self.zone, fold=x).timestamp()) for x in (0, 1))
+            if first <= last:
+                found += (one for one in (first, last) if one > after_s)
+                if first > after_s:
+                    break
+        return min(found)
 
     def latest(self, after_s: int, now_s: int) -> int | None:
         """Return the last tick after `after_s` and up to `now_s`, or None if there is none."""

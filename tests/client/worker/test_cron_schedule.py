@@ -46,6 +46,32 @@ def test_an_hourly_job_ticks_in_both_of_the_repeated_hours():
 
 
 @pytest.mark.parametrize(
+    ("zone", "change"),
+    [
+        ("Australia/Lord_Howe", "2025-04-06T02:00+11:00"),
+        ("Australia/Lord_Howe", "2025-10-05T02:00+10:30"),
+        ("Pacific/Chatham", "2025-04-06T03:45+13:45"),
+        ("Pacific/Chatham", "2025-09-28T02:45+12:45"),
+        ("America/Havana", "2025-11-02T01:00-04:00"),
+        ("Antarctica/Troll", "2025-10-26T03:00+02:00"),
+    ],
+)
+@pytest.mark.parametrize(
+    ("expression", "minutes", "hours"),
+    [("15 */2 * * *", [15], range(0, 24, 2)), ("*/30 0-2 * * *", [0, 30], range(3))],
+)
+def test_a_frequent_job_ticks_whenever_the_clock_shows_its_time(
+    zone, change, expression, minutes, hours
+):
+    schedule, change_s = CronSchedule(expression, zone), seconds(change)
+    times = {one: schedule.local(one) for one in range(change_s - 14_400, change_s + 172_800, 900)}
+    shown = [one for one, time in times.items() if time.minute in minutes and time.hour in hours]
+
+    for now_s in range(change_s - 14_400, change_s + 14_400, 899):
+        assert schedule.next_after(now_s) == min(one for one in shown if one > now_s)
+
+
+@pytest.mark.parametrize(
     ("expression", "now", "latest"),
     [
         ("30 2 * * *", "2027-10-31T02:10+01:00", "2027-10-31T02:30+02:00"),
