@@ -17,7 +17,7 @@ from magnetar.handlers.durations import Durations
 from magnetar.handlers.failures import Failure, failure_of
 from magnetar.handlers.key_queues import KeyQueues, PartitionQueues
 from magnetar.handlers.runs import CALL, RUN_S, UNFINISHED, Run, ThreadHandler, in_context
-from magnetar.handlers.time_limit import TimeLimit
+from magnetar.handlers.time_limit import LoopWatch, TimeLimit
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
 from magnetar.receiving.keyed_queue import key_of
@@ -87,6 +87,7 @@ class Listener:
         self._now_s = clock.monotonic_s
         self._speed_clock = clock if adapts_prefetch else None
         self._time_limit = time_limit
+        self._loop_watch: LoopWatch | None = None
         self._batch: int | None = None
         """The most messages of one call, if the handler takes a list."""
         self._prefetch: AdaptivePrefetch | None = None
@@ -154,6 +155,8 @@ class Listener:
             self._fetch(self._consumer), name=f"magnetar listener {self.name}"
         )
         self._fetching.add_done_callback(self._log_error)
+        if self._time_limit is not None:
+            self._loop_watch = LoopWatch(self._time_limit, self.name, lambda: self._running.copy())
 
     async def _subscribe(self) -> Consumer:
         consumer = await self._open_consumer()
@@ -227,6 +230,8 @@ class Listener:
             await asyncio.wait({fetching})
             await self._end_handlers(self._consumer)
         finally:
+            if self._loop_watch is not None:
+                self._loop_watch.stop()
             try:
                 await self._consumer.close()
             finally:
@@ -385,6 +390,8 @@ class Listener:
                 if not inspect.iscoroutine(result):
                     raise TypeError(GENERATOR_ERROR)
                 result = await result  # a decorator did not await it
+            if run.timed_out_after_s is not None:
+                raise asyncio.CancelledError  # the handler was cut short, and has swallowed it
             return result
         finally:
             run.is_in_call = run.is_stuck = False

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
+import time
 from contextlib import suppress
 
 import pytest
@@ -16,7 +17,7 @@ from magnetar.testing import wait_until_drained
 from magnetar.worker.outputs import Publisher
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import Job, drain, listener_of, send_jobs
-from tests.support.waiting import eventually
+from tests.support.waiting import eventually, eventually_blocking
 
 
 async def call_a_dead_server():
@@ -45,6 +46,51 @@ def test_an_overdue_call_is_cancelled_and_fails(url, client, topic, caplog, is_f
     assert dead.properties[REASON] == "the handler took more than its timeout_s of 0.02 s"
     assert "in call_a_dead_server" in caplog.text
     assert listener_of(app).durations.sum_s >= 0.02
+
+
+@pytest.mark.parametrize("is_function", [False, True])
+def test_a_call_that_swallows_its_cancellation_fails_too(url, client, topic, is_function):
+    app = App()
+
+    async def handle(_job: Job):
+        with suppress(BaseException):
+            await call_a_dead_server()
+
+    options = {"timeout_s": 0.02, "dead_letter_policy": DeadLetterPolicy(1)}
+    if is_function:
+        app.function(topic, "s", output=f"{topic}-out", **options)(handle)
+    else:
+        app.on(topic, "s", **options)(handle)
+    send_jobs(client, topic, 1)
+    drain(app, url, (topic, "s"))
+
+    assert (listener_of(app).handled, listener_of(app).failed) == (0, 1)
+    [dead] = read_all(client, f"{topic}-s-dead")
+    assert "timeout_s" in dead.properties[REASON]
+
+
+@pytest.mark.parametrize("in_own_task", [False, True])
+def test_a_call_that_blocks_the_event_loop_is_logged_with_its_stack(
+    url, client, topic, caplog, monkeypatch, in_own_task
+):
+    monkeypatch.setattr("magnetar.handlers.time_limit.LOOK_S", 0.01, raising=False)
+    app = App()
+
+    async def make_a_blocking_request():
+        eventually_blocking(lambda: "event loop is blocked" in caplog.text, timeout_s=5)
+        time.sleep(0.05)
+
+    @app.on(topic, "s", timeout_s=0.2, dead_letter_policy=DeadLetterPolicy(1))
+    async def handle(_job: Job):
+        request = make_a_blocking_request()
+        await (asyncio.create_task(request) if in_own_task else request)
+
+    send_jobs(client, topic, 1)
+    drain(app, url, (topic, "s"))
+
+    [error] = [one.getMessage() for one in caplog.records if one.levelname == "ERROR"]
+    assert "in make_a_blocking_request" in error
+    assert not any("time limit" in one.name for one in threading.enumerate())
 
 
 def test_the_wait_for_an_output_topic_does_not_count(url, client, topic, monkeypatch):
