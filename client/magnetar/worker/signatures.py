@@ -69,6 +69,11 @@ def signature_of(
     first, *others = (_annotation(handler, one) for one in required)
     if is_batch:
         first = _item_of_batch(handler, first, others)
+    elif get_origin(first) in _LISTS and any(map(_is_message, get_args(first))):
+        raise InvalidArgument(
+            f"{name_of(handler)} takes a list of messages; add batch=500 to `app.on`, or take one"
+            " Message"
+        )
     if not all(map(_is_message, others)) or (others and first is not _NONE and _is_message(first)):
         raise _wrong_parameters(handler)
     takes_value = bool(others) or not _is_message(first)
@@ -156,7 +161,6 @@ def _inspected(handler: Callable[..., object]) -> inspect.Signature:
     from annotationlib import Format
 
     return inspect.signature(handler, annotation_format=Format.FORWARDREF)
-    return inspect.signature(handler)
 
 
 def _has_optional_message(

@@ -231,3 +231,10 @@ def test_only_a_handler_of_one_list_takes_a_batch():
             App().on("t", "s", batch=2)(handler)
     with pytest.raises(InvalidArgument, match="one message at a time"):
         App().function("t", "s", output="u", batch=2)
+
+
+def test_a_list_of_messages_needs_a_batch():
+    def archive(messages: list[Message[Job]]): ...
+
+    with pytest.raises(InvalidArgument, match="archive takes a list of messages; add batch="):
+        App().on("t", "s")(archive)
