@@ -41,7 +41,7 @@ from magnetar.schema import Schema
 from magnetar.sending.batch import Batch, Options, StoredPart
 from magnetar.sending.failures import Failures
 from magnetar.sending.payloads import TOMBSTONE, payload_of, payloads_of
-from magnetar.sending.producer_core import ProducerCore, reason_suffix
+from magnetar.sending.producer_core import NO_SCHEDULE_KEYS, ProducerCore, reason_suffix
 from magnetar.sending.send_options import options_of
 from magnetar.sending.ticket import Ticket, Tickets, notify_waiters, settled
 from magnetar.sending.topic_schedule import TopicSchedule
@@ -74,7 +74,6 @@ class Producer[Content = bytes](KeptLink, Closable):
     _schema: Schema | None = None
     _registered: pb.SchemaInfo | None = None
     _fails_together = False
-    _has_schedule_keys = True
     _retryable_errors = (*RETRYABLE, SequenceOverlap)
     _cancellation_note = "; what was not acknowledged by then may or may not be stored"
 
@@ -116,7 +115,9 @@ class Producer[Content = bytes](KeptLink, Closable):
         self._batch_timer: asyncio.TimerHandle | None = None
         """Runs when the open batch may follow those in flight to a distant broker."""
         self._failures = Failures()
-        self._close_requested = self._close_sent = self._had_transaction = False
+        self._close_requested = self._close_sent = False
+        self._may_refuse = False
+        """Whether the queue can have a batch that the core will not send."""
         self._next_request: bytes | None = None
         """A request to send before any further batch."""
         self.on_settled: Callable[[], None] | None = None
@@ -315,11 +316,8 @@ class Producer[Content = bytes](KeptLink, Closable):
         return Ticket(batch, len(batch.payloads) - 1, self._partition)
 
     def _check_name(self, delayed: Options) -> None:
-        if not self._has_schedule_keys and SCHEDULE_KEY_PROPERTY in (delayed.properties or ()):
-            raise NotSupported(
-                f"cannot send a message with a schedule key to {self.topic}: its broker is too"
-                " old to replace messages; upgrade all brokers, and create the producer again"
-            )
+        if not self._core.has_schedule_keys and SCHEDULE_KEY_PROPERTY in (delayed.properties or ()):
+            raise NotSupported(NO_SCHEDULE_KEYS)
 
     def _tombstone_options(self, options: Options | None) -> Options:
         if options is None or options.partition_key is None:
@@ -450,7 +448,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         """Make a transaction wait for a new batch, and the batch for the transaction to open."""
         batch.participant = transaction._participant(self.topic)
         batch.participant.observers[self._wake_writer] = None
-        self._had_transaction = True
+        self._may_refuse = True
         self._wake_writer()
         transaction._work_began()
         batch.observers = [
@@ -660,7 +658,8 @@ class Producer[Content = bytes](KeptLink, Closable):
         has_version = opened.HasField("schema_version")
         self._core.schema_version = opened.schema_version if has_version else NO_SCHEMA_VERSION
         self._first_partitions = opened.first_partitions
-        self._has_schedule_keys = opened.has_schedule_keys
+        self._core.has_schedule_keys = opened.has_schedule_keys
+        self._may_refuse |= not opened.has_schedule_keys
         self._core.opened(
             opened.producer_name,
             opened.producer_epoch,
@@ -726,8 +725,10 @@ class Producer[Content = bytes](KeptLink, Closable):
                 request, self._next_request = self._next_request, None
                 await stream.write(request)
                 continue
-            if self._had_transaction and (refused := core.fail_refused()):
+            if self._may_refuse and (refused := core.fail_refused()):
                 self._report_settled(refused)
+                if refused[-1].is_named:  # a transaction fails as a whole
+                    self._fail_later(refused[-1])
             batches = core.next_batches()
             if batches:
                 if _log.isEnabledFor(logging.DEBUG):
@@ -845,9 +846,13 @@ class Producer[Content = bytes](KeptLink, Closable):
             raise ConnectionFailed(f"{broken}; reconnecting") from broken
         if batch is not None:
             self._report_settled((batch,))
-            if self._fails_together and isinstance(batch.outcome, MagnetarError):
-                skipped = ConnectionFailed(f"an earlier message was refused: {batch.outcome}")
-                self._report_settled(self._core.fail_all(skipped))
+            if isinstance(batch.outcome, MagnetarError):
+                self._fail_later(batch)
+
+    def _fail_later(self, refused: Batch) -> None:
+        if self._fails_together:
+            skipped = ConnectionFailed(f"an earlier message was refused: {refused.outcome}")
+            self._report_settled(self._core.fail_all(skipped))
 
     def _report_settled(self, batches: Iterable[Batch]) -> None:
         for batch in batches:
@@ -858,7 +863,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         self._space_waiters.wake()
         if self.on_settled is not None:
             self.on_settled()
-        if self._had_transaction:  # the next batch may be one to refuse
+        if self._may_refuse:  # the next batch may be one to refuse
             self._wake_writer()
         if self._core.pending_bytes or self._keep_alive.due:
             self._wake()
@@ -873,7 +878,7 @@ class Producer[Content = bytes](KeptLink, Closable):
         elif (
             self._substream is None
             or self._keep_alive.due
-            or self._had_transaction
+            or self._may_refuse
             or core.pending_bytes >= core.limits.eager_bytes  # encode it while the call writes
         ):
             waker.set_result(None)

@@ -31,6 +31,7 @@ from magnetar.errors import (
     MagnetarError,
     MessageTooLarge,
     NotOwner,
+    NotSupported,
     OperationTimeout,
     ProducerFenced,
     ProducerQueueFull,
@@ -40,6 +41,7 @@ from magnetar.errors import (
     TransactionAborted,
 )
 from magnetar.runtime.clock import Clock
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.sending.batch import OVERHEAD_BYTES, Batch, Options, StoredPart, encoded_batch
 
 if TYPE_CHECKING:
@@ -66,6 +68,11 @@ LONG_ROUND_TRIP_S = 0.025
 """From this round trip on, a batch that is not full does not wait for the one in flight."""
 BATCHES_PER_ROUND_TRIP = 8
 """How many such batches are spread over a long round trip."""
+
+NO_SCHEDULE_KEYS = (
+    "cannot send a message with a schedule key, because the topic's broker is too old to replace"
+    " messages; upgrade all brokers, and create the producer again"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,6 +188,8 @@ class ProducerCore:
         """Gives each new batch of a transaction its `participant`."""
         self.stores_duplicates = False
         """Whether the topic would store a resent batch again."""
+        self.has_schedule_keys = True
+        """Whether the connected broker lets a named message replace the waiting one."""
 
     # Calls from the application.
 
@@ -258,6 +267,8 @@ class ProducerCore:
             batch.add_sequence_id(upcoming)
         if options is not None:
             batch.options.append((len(batch.payloads), options))
+            if delayed and SCHEDULE_KEY_PROPERTY in (options.properties or ()):
+                batch.is_named = True
         batch.payloads.append(content)
         batch.size_bytes += size
         self.pending_bytes += size
@@ -495,7 +506,12 @@ class ProducerCore:
         if not self._queue:
             if self._open is None:
                 return False
-            if not (self._in_flight or self._withheld_batches or self._open.participant):
+            if not (
+                self._in_flight
+                or self._withheld_batches
+                or self._open.participant
+                or self._open.is_named
+            ):
                 return self._linked and not self.paused
         in_flight = len(self._in_flight)
         if not self._linked or in_flight >= self.limits.batches_in_flight - self._withheld_batches:
@@ -506,6 +522,8 @@ class ProducerCore:
             and first.participant
             and (self._refusal(first) or not first.participant.transaction_id)
         ):
+            return False
+        if first and first.is_named and not self.has_schedule_keys:
             return False
         if self.paused:
             return self.has_unknown_outcomes
@@ -641,8 +659,11 @@ class ProducerCore:
             )
 
     def _refusal(self, batch: Batch) -> MagnetarError | None:
-        """Return why a transaction's batch must not be sent, or sent again."""
-        assert batch.participant is not None
+        """Return why a batch must not be sent, or sent again."""
+        if batch.is_named and not self.has_schedule_keys:
+            return NotSupported(NO_SCHEDULE_KEYS)
+        if batch.participant is None:
+            return None
         if batch.encoded is not None:
             if self.stores_duplicates and not self.outdated:
                 return TransactionAborted(
@@ -658,10 +679,10 @@ class ProducerCore:
         return batch.participant.error
 
     def fail_refused(self) -> list[Batch]:
-        """Fail the oldest batches if their transactions cannot have them, and return them."""
+        """Fail the oldest batches if they must not be sent, and return them."""
         failed = []
         while not self._in_flight and (batch := self._oldest()) is not None:
-            if batch.participant is None or (error := self._refusal(batch)) is None:
+            if (error := self._refusal(batch)) is None:
                 break
             if batch is self._open:
                 self._seal()
