@@ -52,23 +52,33 @@ class App:
             print(order.total)
 
     Args:
+        name: Tells the app's recurring jobs from those of other apps, and stays the same in all its
+            releases. Use up to 64 ASCII letters, digits, `-` and `_`.
         client_factory: Creates the client for each run. It receives the service URL, or None for
             the default. Use it for options of `Client` that have no environment variable.
         version: The app's release or revision, which the statistics of its consumers and the
             worker's metrics show. Use up to 64 ASCII characters without spaces.
 
     Raises:
-        InvalidArgument: The version is invalid.
+        InvalidArgument: The name or the version is invalid.
     """
 
     def __init__(
-        self, *, client_factory: Callable[[str | None], Client] = Client, version: str = ""
+        self,
+        *,
+        name: str = "",
+        client_factory: Callable[[str | None], Client] = Client,
+        version: str = "",
     ) -> None:
+        if not isinstance(name, str) or not re.fullmatch(r"[A-Za-z0-9_-]{0,64}", name):
+            raise InvalidArgument(
+                f"invalid name {name!r}; use up to 64 ASCII letters, digits, '-' and '_'"
+            )
         if not isinstance(version, str) or not re.fullmatch(r"[!-~]{0,64}", version):
             raise InvalidArgument(
                 f"invalid version {version!r}; use up to 64 ASCII characters without spaces"
             )
-        self._version = version
+        self._name, self._version = name, version
         self._process_index = 0
         """The number of this process among those of `magnetar worker --processes`."""
         self._client_factory = client_factory
@@ -199,15 +209,15 @@ class App:
                 sixth field in front of them gives the second.
             zone: The time zone, such as `Europe/Paris`.
             topic: The topic of the job's ticks, which identifies the job in the cluster. The
-                default is `cron-MODULE.FUNCTION`.
+                default is `cron-APP.FUNCTION`, for which the app needs a `name`.
             **options: As for `on`, except those for batches, filters and schemas.
 
         Returns:
             A decorator that registers the function and returns it unchanged.
 
         Raises:
-            InvalidArgument: An argument or the function's parameters are invalid, or another job
-                of the app has the topic.
+            InvalidArgument: An argument or the function's parameters are invalid, another job of
+                the app has the topic, or there is neither a topic nor a name of the app.
         """
         from magnetar.worker import cron
         from magnetar.worker.cron_schedule import CronSchedule
@@ -217,7 +227,7 @@ class App:
         def bind(function: Function) -> Function:
             if _is_generator(function):
                 raise InvalidArgument(f"the cron job {name_of(function)} cannot be a generator")
-            job = cron.Job(cron.job_topic(function, topic), schedule)
+            job = cron.Job(cron.job_topic(self._name, function, topic), schedule)
             if any(
                 overlap(one.topic, chosen_topics(job.topic, None)) for one in self._jobs.values()
             ):

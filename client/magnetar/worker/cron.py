@@ -61,15 +61,19 @@ def job_options(options: HandlerOptions) -> HandlerOptions:
     return defaults | options
 
 
-def job_topic(function: Callable[..., object], topic: str | None) -> str:
+def job_topic(app: str, function: Callable[..., object], topic: str | None) -> str:
     if topic is None:
-        name = f"{getattr(function, '__module__', '')}.{getattr(function, '__qualname__', '<')}"
-        name = name.replace(".<locals>", "")
+        name = getattr(function, "__qualname__", "<").replace(".<locals>", "")
         if "<" in name:
             raise InvalidArgument(
                 f"the cron job {name_of(function)} has no name of its own; give it a topic="
             )
-        topic = f"cron-{name}"
+        if not app:  # many apps have a module `worker`, and the same function in it
+            raise InvalidArgument(
+                f"the cron job {name_of(function)} needs the name of its app, or it would share its"
+                ' ticks with other apps; write App(name="...")'
+            )
+        topic = f"cron-{app}.{name}"
     if not TopicName.parse(topic).persistent:
         raise InvalidArgument(f"a cron job needs a persistent topic, not {topic!r}")
     return topic

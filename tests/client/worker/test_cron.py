@@ -45,8 +45,8 @@ class Workers(SystemClock):
     def wall_ms(self):
         return int(datetime.fromisoformat(f"2030-01-{self.now}+01:00").timestamp()) * 1000
 
-    def app(self):
-        return App(client_factory=lambda url: Client(url, **self._options))
+    def app(self, name="shop"):
+        return App(name=name, client_factory=lambda url: Client(url, **self._options))
 
     @asynccontextmanager
     async def one(self, expression=DAILY, *, leads=True, url=None):
@@ -207,7 +207,7 @@ async def test_a_chosen_job_runs_in_a_namespace_with_the_usual_retries(workers, 
         topics = str((await client.admin.topics.list(namespace)).topics)
 
     assert (letter.data, workers.calls) == (b"2030-01-02T02:00:00+00:00", ["failed"] * 2)
-    assert f"/cron-{__name__}.test_a_chosen_job" in topics
+    assert "/cron-shop.test_a_chosen_job" in topics
     assert "retries.other" not in topics
 
 
@@ -302,3 +302,25 @@ def test_each_tick_is_published_once_while_workers_are_killed(tmp_path, url, cli
 
     assert len(ticks) >= 6
     assert all(earlier < later for earlier, later in pairwise(ticks))
+
+
+@pytest.mark.extended
+async def test_two_apps_with_the_same_function_each_get_their_own_ticks(workers, url, topic):
+    def app_of(name, expression):
+        app = workers.app(name)
+
+        @app.cron(expression, zone="Europe/Paris")
+        def job(time):
+            workers.calls.append(f"{name} {time:%d %H}")
+
+        return app
+
+    async with AsyncExitStack() as stack:
+        for app in (app_of("shop", DAILY), app_of("mail", "0 3 * * *")):
+            async with workers.takeover():
+                running = app.running(url, namespace=topic.rpartition("/")[0])
+                await stack.enter_async_context(running)
+        workers.now = "02 04:00"
+        await eventually(lambda: len(workers.calls) >= 2)
+
+    assert sorted(workers.calls) == ["mail 02 03", "shop 02 02"]

@@ -116,10 +116,21 @@ def generator():
     ],
 )
 def test_a_wrong_declaration_is_refused(expression, options, function, problem):
-    app = App()
+    app = App(name="shop")
     app.cron("0 2 * * *", topic="taken")(job)
 
     with pytest.raises(InvalidArgument, match=problem):
         app.cron(expression, **options)(function)
 
     assert len(app._bindings) == 1
+
+
+def test_a_job_that_another_app_could_share_is_refused():
+    with pytest.raises(InvalidArgument, match=r"job .*App\(name="):
+        App().cron("0 2 * * *")(job)
+
+
+@pytest.mark.parametrize("name", ["a.b", "a/b", "a b", "é", "a" * 65, None])
+def test_a_wrong_name_of_an_app_is_refused(name):
+    with pytest.raises(InvalidArgument, match="invalid name"):
+        App(name=name)
