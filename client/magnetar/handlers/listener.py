@@ -346,9 +346,7 @@ class Listener:
         """Make the calls of a run. `_done` settles the last one, unless `run.is_settled`."""
         assert self._consumer is not None
         self._unstarted_runs -= 1
-        run.start()
-        if self._time_limit is not None:
-            self._time_limit.watch(run, self.name)
+        self._start_timing(run)
         # An offer must not outlast a wait, or the taken messages would still count as prefetched.
         on_wait = None if self._offers_to_thread else self._consumer._offer.withdraw
         while True:
@@ -374,6 +372,11 @@ class Listener:
             if self._max_waiting:
                 self._capacity_freed.set()
                 self._begin()
+
+    def _start_timing(self, run: Run) -> None:
+        run.start()
+        if self._time_limit is not None:
+            self._time_limit.watch(run, self.name)
 
     async def _call(self, run: Run) -> object:
         """Call the handler, and return its result."""

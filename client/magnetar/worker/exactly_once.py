@@ -71,6 +71,6 @@ def _results_of(inputs: list[Handled]) -> list[Encoded]:
     Its two acknowledgements would not conflict, because they are in the same transaction.
     """
     first: dict[object, list[Encoded]] = {}
-    for message, results, _ in inputs:
+    for message, results, *_ in inputs:
         first.setdefault((message.topic_name, message.entry.position, message.index), results)
     return [one for results in first.values() for one in results]

@@ -4,6 +4,9 @@ Results wait in one bounded queue, in the order of their calls. One task stores 
 gathered during its previous round, and then acknowledges their inputs. If an input fails after its
 call, later results could overtake it. The listener then ends its calls, and returns the inputs that
 are not stored to the broker.
+
+A result with a schedule key is the exception. Later calls of the same key may cancel or move it by
+its name, so they wait until it is stored.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from magnetar.handlers.listener import (
 from magnetar.handlers.runs import Run
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.worker.outputs import Encoded, Failure, Publisher, is_to_blame, warn_of_retry
 
 MAX_INPUTS: Final = 1_000
@@ -45,6 +49,7 @@ class Handled(NamedTuple):
     message: Message
     results: list[Encoded]
     size_bytes: int
+    is_named: bool
 
 
 class FunctionListener(Listener, ABC):
@@ -59,9 +64,25 @@ class FunctionListener(Listener, ABC):
         client: Client,
         publisher: Publisher,
         output: str,
+        keeps_order: bool,
+        holds_keys: bool,
+        holds_all: bool,
         **options: Any,
     ) -> None:
-        super().__init__(name, subscribe, handler, **options)
+        super().__init__(
+            name,
+            subscribe,
+            handler,
+            keeps_order=keeps_order,
+            holds_keys=holds_keys,
+            holds_all=holds_all,
+            **options,
+        )
+        self._is_ordered = keeps_order or holds_keys
+        self._line_of = _partition_of if holds_all else key_of_message
+        """Names the inputs that must wait for each other."""
+        self._named_lines: set[str | None] = set()
+        """The lines that have a result with a schedule key that is not stored yet."""
         self._client, self._publisher, self._output = client, publisher, output
         self._clock, self._backoff = client._connections.clock, client._connections.backoff()
         self._queue: deque[Handled] = deque()
@@ -112,6 +133,7 @@ class FunctionListener(Listener, ABC):
             await asyncio.wait([storing])
         self._interrupted += [one.message for one in (*self._taken, *self._queue)]
         self._queue.clear()
+        self._named_lines.clear()
         self._taken, self._queued_bytes = [], 0
         await super()._finish_acknowledging()
 
@@ -148,6 +170,8 @@ class FunctionListener(Listener, ABC):
         return self._error
 
     async def _call(self, run: Run) -> None:
+        if self._named_lines:
+            await self._wait_for_named_results(run)
         results: Any = await super()._call(run)
         if run.is_skipped:
             return
@@ -160,11 +184,21 @@ class FunctionListener(Listener, ABC):
         if run.task in self._running:  # or it has outlived its cancellation, and was given back
             self._enqueue(run.message, results)
 
+    async def _wait_for_named_results(self, run: Run) -> None:
+        """If storing has failed, the call may go on, because both inputs are handled again."""
+        line = self._line_of(run.message)
+        if line in self._named_lines:
+            run.stop_watching()
+            while self._storing is not None and line in self._named_lines:
+                await self._changed.wait()
+            self._start_timing(run)
+
     def _needs_no_wait(self, result: Any) -> bool:
         return (
             super()._needs_no_wait(result)
             and self._error is None
             and not self._is_full
+            and not (self._named_lines or self._is_named(result))
             and all(x.topic == self._output and _size_of(x) <= self._accepted_bytes for x in result)
         )
 
@@ -175,9 +209,18 @@ class FunctionListener(Listener, ABC):
     def _is_full(self) -> bool:
         return len(self._queue) >= MAX_INPUTS or self._queued_bytes >= MAX_BYTES
 
+    def _is_named(self, results: list[Encoded]) -> bool:
+        """Return whether later calls must wait for these results."""
+        for one in results:
+            if one.options.properties and SCHEDULE_KEY_PROPERTY in one.options.properties:
+                return self._is_ordered
+        return False
+
     def _enqueue(self, message: Message, results: list[Encoded]) -> None:
         size_bytes = sum(map(_size_of, results))
-        self._queue.append(Handled(message, results, size_bytes))
+        if is_named := self._is_named(results):
+            self._named_lines.add(self._line_of(message))
+        self._queue.append(Handled(message, results, size_bytes, is_named))
         self._queued_bytes += size_bytes
         if self._storing is None and self._error is None:
             self._storing = asyncio.get_running_loop().create_task(
@@ -190,6 +233,10 @@ class FunctionListener(Listener, ABC):
         try:
             while self._queue:
                 await self._store_next()
+                if self._named_lines:
+                    self._named_lines = {
+                        self._line_of(x.message) for x in self._queue if x.is_named
+                    }
         except Exception as error:  # a source of credentials may raise anything
             self._error = error
             self._max_inputs = max(self._max_inputs // 2, 1)
@@ -230,16 +277,16 @@ class FunctionListener(Listener, ABC):
 class AtLeastOnceListener(FunctionListener):
     """Acknowledges an input once its results, and those of all earlier calls, are durable."""
 
-    def __init__(self, *arguments: Any, holds_keys: bool, holds_all: bool, **options: Any) -> None:
-        super().__init__(*arguments, holds_keys=holds_keys, holds_all=holds_all, **options)
-        self._line_of = _partition_of if holds_all else key_of_message if holds_keys else None
-        """Names the inputs that must wait for each other after a failure."""
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
         self._held: set[str | None] = set()
+        """The lines that wait for an input whose result was refused."""
 
     async def _attempt(self) -> Failure | None:
         assert self._consumer is not None
         taken = self._taken
-        if self._held and (line_of := self._line_of) is not None:
+        if self._held:
+            line_of = self._line_of
             self._interrupted += [x.message for x in taken if line_of(x.message) in self._held]
             taken[:] = [x for x in taken if line_of(x.message) not in self._held]
         left, failure = await self._publisher.attempt([x for one in taken for x in one.results])
@@ -261,7 +308,7 @@ class AtLeastOnceListener(FunctionListener):
 
     def _on_refused(self, message: Message, error: MagnetarError) -> None:
         # The other inputs go on, because some of their results may be stored already.
-        if self._line_of is not None:
+        if self._holds_keys:
             self._held.add(self._line_of(message))
         _log.warning("%s: a result of %s was refused: %s", self.name, message.message_id, error)
         self._error = error

@@ -7,7 +7,7 @@ from collections import defaultdict
 
 import pytest
 
-from magnetar import App, ConsumerType, DeadLetterPolicy, Message
+from magnetar import App, ConsumerType, DeadLetterPolicy, Message, Output, ScheduleOutcome
 from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, OperationTimeout
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.testing import wait_until_drained
@@ -118,3 +118,75 @@ def test_only_the_input_of_a_refused_result_becomes_a_dead_letter(
 
     assert numbers(client, f"{topic}-s-dead") == {0: [7]}
     assert sorted(numbers(client, f"{topic}-out")[0]) == [x for x in range(300) if x != 7]
+
+
+@pytest.mark.parametrize(
+    ("kind", "concurrency", "keys"),
+    [
+        (ConsumerType.KeyShared, 1, "abba"),
+        (ConsumerType.KeyShared, 4, "abba"),
+        (ConsumerType.Failover, 1, "abcd"),
+    ],
+)
+@pytest.mark.parametrize("in_thread", [False, True])
+def test_a_later_call_can_cancel_a_named_result(
+    url, client, topic, monkeypatch, kind, concurrency, keys, in_thread
+):
+    app, output, attempt, outcomes = App(), f"{topic}-out", Publisher.attempt, []
+
+    async def slow(*arguments):
+        await asyncio.sleep(0.02)
+        return await attempt(*arguments)
+
+    def remind(command: str):
+        verb, name = command.split()
+        if verb == "cancel":
+            outcomes.append(client.admin.schedule.cancel_named(output, name))
+        return Output(b"", deliver_after=3_600, schedule_key=name) if verb == "set" else None
+
+    async def remind_in_loop(command: str):
+        return await asyncio.to_thread(remind, command)
+
+    function = remind if in_thread else remind_in_loop
+    app.function(topic, "s", output=output, consumer_type=kind)(function)
+    monkeypatch.setattr(Publisher, "attempt", slow)
+    with client.create_producer(topic) as producer:
+        for name in "123":
+            commands = (f"set {name}", "skip it", "skip it", f"cancel {name}")
+            for command, key in zip(commands, keys, strict=True):
+                producer.send_async(command.encode(), partition_key=key)
+    drain(app, url, (topic, "s"), concurrency=concurrency)
+
+    assert outcomes == [ScheduleOutcome.CANCELLED] * 3
+    assert client.admin.schedule.count(output) == 0
+
+
+def test_only_its_key_waits_for_a_named_result_and_the_wait_has_no_time_limit(
+    url, client, topic, monkeypatch
+):
+    app, calls, disk, attempt = App(), [], asyncio.Event(), Publisher.attempt
+
+    async def slow(*arguments):
+        await disk.wait()
+        return await attempt(*arguments)
+
+    @app.function(topic, "s", output=f"{topic}-out", timeout_s=0.05, redelivery_backoff=[0.01])
+    async def remind(number: str):
+        calls.append(number)
+        if calls == [*"0123"]:
+            await asyncio.Event().wait()
+        return Output(b"", deliver_after=3_600, schedule_key=number)
+
+    async def run():
+        async with app.running(url) as own:
+            await eventually(lambda: len(calls) >= 3)
+            await asyncio.sleep(0.1)
+            assert calls == [*"012"]
+            disk.set()
+            await wait_until_drained(own, topic, "s")
+
+    monkeypatch.setattr(Publisher, "attempt", slow)
+    send(client, topic, 4, keys=3)
+    asyncio.run(run())
+
+    assert calls == [*"01233"]
