@@ -45,7 +45,7 @@ def delay_reads(delay_file):
         def read(*arguments):
             with suppress(FileNotFoundError, ValueError):
                 delay_s = float(delay_file.read_text())
-                if arguments[3:] == (os.RWF_NOWAIT,):
+                if any(arguments[3:]):  # RWF_NOWAIT, which some builds of Python lack
                     raise BlockingIOError
                 time.sleep(delay_s)
             return real_read(*arguments)
