@@ -15,6 +15,7 @@ import confluent_kafka
 import grpc
 import pika
 import pulsar
+from pika.adapters.utils.connection_workflow import AMQPConnectorException
 
 import magnetar
 from magnetar import sync
@@ -34,6 +35,7 @@ ERRORS = (
     MagnetarError,
     pulsar.PulsarException,
     pika.exceptions.AMQPError,
+    AMQPConnectorException,  # a timeout of the handshake is no AMQPError
     grpc.RpcError,
     Refused,
     OSError,
