@@ -97,6 +97,8 @@ class FunctionListener(Listener, ABC):
         self._changed = Waiters()
         self._accepted_bytes = -1
         """The size of the largest result that has passed the checks of the default output."""
+        self._retrying: set[asyncio.Task[Any] | None] = set()
+        """The tasks that have failed to reach an output topic, and keep trying."""
 
     @abstractmethod
     async def _attempt(self) -> Failure | None:
@@ -111,6 +113,10 @@ class FunctionListener(Listener, ABC):
         """Return the consumer to go on with, after all inputs have been returned."""
 
     # Hooks of Listener.
+
+    @property
+    def is_receiving(self) -> bool:
+        return super().is_receiving and not self._retrying
 
     @property
     def _is_ending(self) -> bool:
@@ -175,7 +181,10 @@ class FunctionListener(Listener, ABC):
         results: Any = await super()._call(run)
         if run.is_skipped:
             return
-        await self._publisher.prepare(results, self._output)
+        try:
+            await self._publisher.prepare(results, self._output, self._on_retry)
+        finally:
+            self._retrying.discard(run.task)
         if self._offers_to_thread:
             sizes = [_size_of(one) for one in results if one.topic == self._output]
             self._accepted_bytes = max([self._accepted_bytes, *sizes])
@@ -192,6 +201,9 @@ class FunctionListener(Listener, ABC):
             while self._storing is not None and line in self._named_lines:
                 await self._changed.wait()
             self._start_timing(run)
+
+    def _on_retry(self) -> None:
+        self._retrying.add(asyncio.current_task())
 
     def _needs_no_wait(self, result: Any) -> bool:
         return (
@@ -232,7 +244,10 @@ class FunctionListener(Listener, ABC):
     async def _store_all(self) -> None:
         try:
             while self._queue:
-                await self._store_next()
+                try:
+                    await self._store_next()
+                finally:
+                    self._retrying.discard(self._storing)
                 if self._named_lines:
                     self._named_lines = {
                         self._line_of(x.message) for x in self._queue if x.is_named
@@ -269,6 +284,7 @@ class FunctionListener(Listener, ABC):
                 self._queued_bytes += self._queue[0].size_bytes
             if not is_refused:
                 warn_of_retry(failure, attempt)
+                self._on_retry()
                 await self._clock.sleep(self._backoff.next_s())
         self._max_inputs = min(2 * self._max_inputs, MAX_INPUTS)
         self._backoff.reset()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime, timedelta
@@ -260,7 +260,9 @@ class Publisher:
         producer._keep_order_on_failure()
         return producer
 
-    async def prepare(self, outputs: list[Encoded], default_topic: str) -> None:
+    async def prepare(
+        self, outputs: list[Encoded], default_topic: str, on_retry: Callable[[], None]
+    ) -> None:
         """Open the producers of the outputs, and check that they can be sent.
 
         An error is raised only if the outputs are to blame. Others are retried, so that an outage
@@ -273,6 +275,7 @@ class Publisher:
             if is_to_blame(failure, default_topic):
                 raise failure[1]
             warn_of_retry(failure, attempt)
+            on_retry()
             backoff = backoff or self._connections.backoff()
             await self._connections.clock.sleep(backoff.next_s())
 

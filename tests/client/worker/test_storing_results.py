@@ -12,6 +12,7 @@ from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, OperationTime
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.testing import wait_until_drained
 from magnetar.worker.outputs import Publisher
+from magnetar.worker.reports import report_of
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import drain
 from tests.support.waiting import eventually
@@ -40,6 +41,39 @@ def fail_sends(monkeypatch, errors):
         return await original(cache, topic, content, *arguments, **options)
 
     monkeypatch.setattr(ProducerCache, "send", send_or_fail)
+
+
+@pytest.mark.parametrize("exactly_once", [False, True])
+@pytest.mark.parametrize("step", ["producer", "send"])
+def test_a_function_that_cannot_publish_is_not_connected(
+    url, client, topic, monkeypatch, exactly_once, step
+):
+    app, original = App(), getattr(ProducerCache, step)
+
+    async def refuse(*_arguments, **_options):
+        raise BacklogQuotaExceeded("the topic is full")
+
+    @app.function(topic, "s", output=f"{topic}-out", exactly_once=exactly_once)
+    async def copy(data: bytes):
+        return data
+
+    async def is_connected():
+        return (await report_of(app))["handlers"][0]["connected"]
+
+    async def run():
+        async with app.running(url) as own:
+            try:
+                await eventually(is_connected, False, timeout_s=10)
+            finally:
+                monkeypatch.setattr(ProducerCache, step, original)
+            await wait_until_drained(own, topic, "s")
+            await eventually(is_connected)
+
+    monkeypatch.setattr(ProducerCache, step, refuse)
+    send(client, topic, 1)
+    asyncio.run(run())
+
+    assert numbers(client, f"{topic}-out") == {0: [0]}
 
 
 def test_calls_go_on_up_to_a_bound_and_nothing_is_acknowledged_early(
