@@ -33,7 +33,6 @@ from magnetar.handlers.listener import (
 from magnetar.handlers.runs import Run
 from magnetar.message import Message
 from magnetar.receiving.consuming import Consumer
-from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from magnetar.worker.outputs import Encoded, Failure, Publisher, is_to_blame, warn_of_retry
 
 MAX_INPUTS: Final = 1_000
@@ -224,7 +223,7 @@ class FunctionListener(Listener, ABC):
     def _is_named(self, results: list[Encoded]) -> bool:
         """Return whether later calls must wait for these results."""
         for one in results:
-            if one.options.properties and SCHEDULE_KEY_PROPERTY in one.options.properties:
+            if one.options.properties and one.schedule_key is not None:
                 return self._is_ordered
         return False
 

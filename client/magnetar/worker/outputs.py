@@ -12,6 +12,7 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from magnetar.client import Client
+from magnetar.concurrency.together import for_each
 from magnetar.entry.layout import Attribute
 from magnetar.errors import (
     IncompatibleSchema,
@@ -24,7 +25,7 @@ from magnetar.errors import (
 )
 from magnetar.message import Message
 from magnetar.runtime.clock import SystemClock
-from magnetar.schedule_key import with_schedule_key
+from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, checked_schedule_key, with_schedule_key
 from magnetar.schema import AlreadyEncoded, Schema, encoded, schema_for_instances
 from magnetar.sending.batch import Options
 from magnetar.sending.partitioned_producer import AnyProducer
@@ -36,6 +37,7 @@ from magnetar.topic import TopicName
 from magnetar.transactions.transaction import Transaction
 
 ATTEMPTS_PER_WARNING: Final = 60
+CANCELS_AT_ONCE: Final = 64
 MAX_OUTPUT_TOPICS: Final = 256
 """The max number of output topics whose producers stay open."""
 MAX_OUTPUTS: Final = 100_000
@@ -56,6 +58,7 @@ class Output[Value = Any]:
         deliver_after: Delays the output by a timedelta or seconds. A function with `exactly_once`
             cannot delay its outputs.
         schedule_key: The name of a delayed output, which replaces the waiting one of that name.
+            With `magnetar.TOMBSTONE` and no delay, it only cancels that one.
         time_to_live: The output expires after this timedelta or these seconds.
         priority: The output's priority, as in `Producer.send`.
     """
@@ -79,6 +82,17 @@ class Encoded(NamedTuple):
     topic: str
     payload: bytes
     options: Options
+
+    @property
+    def schedule_key(self) -> str | None:
+        properties = self.options.properties
+        return properties.get(SCHEDULE_KEY_PROPERTY) if properties else None
+
+    @property
+    def is_cancellation(self) -> bool:
+        """Whether it cancels the waiting message of its schedule key, and publishes nothing."""
+        is_immediate = self.payload is TOMBSTONE and self.options.deliver_at_ms is None
+        return is_immediate and self.schedule_key is not None
 
 
 Failure = tuple[str, MagnetarError]
@@ -134,11 +148,15 @@ class Outputs:
             check_persistent(TopicName.parse(topic))
         if (payload := output.value) is not TOMBSTONE:
             payload = encoded(self.schema or schema_for_instances(kind), payload)
+        key = output.schedule_key
+        properties = (
+            {**(output.properties or {}), SCHEDULE_KEY_PROPERTY: checked_schedule_key(key)}
+            if payload is TOMBSTONE and key is not None
+            else with_schedule_key(output.properties, key, output.deliver_at, output.deliver_after)
+        )
         options = options_of(
             _CLOCK,
-            with_schedule_key(
-                output.properties, output.schedule_key, output.deliver_at, output.deliver_after
-            ),
+            properties,
             output.partition_key,
             deliver_at=output.deliver_at,
             deliver_after=output.deliver_after,
@@ -146,15 +164,15 @@ class Outputs:
             time_to_live=output.time_to_live,
             priority=output.priority,
         )
-        if options.deliver_at_ms is not None:
+        if options.deliver_at_ms is not None or key is not None:
             self._check_delay(topic)
         found.append(Encoded(topic, payload, options))
 
     def _check_delay(self, topic: str) -> None:
         if self.transaction_timeout_s is not None:
             raise InvalidArgument(
-                f"a function with exactly_once cannot delay its result for {topic}; remove the"
-                " delay or exactly_once"
+                f"a function with exactly_once cannot delay or cancel a result for {topic};"
+                " remove the delay, the schedule key or exactly_once"
             )
         if not TopicName.parse(topic).persistent:
             raise InvalidArgument(f"cannot delay a result for {topic}; use a persistent topic")
@@ -188,7 +206,8 @@ def with_keys(source: Message, outputs: list[Encoded]) -> list[Encoded]:
     """
     key, ordering_key = source.partition_key, source.ordering_key
     if key is None and any(
-        x.payload is TOMBSTONE and x.options.partition_key is None for x in outputs
+        x.payload is TOMBSTONE and x.options.partition_key is None and not x.is_cancellation
+        for x in outputs
     ):
         raise InvalidArgument(
             "the function has returned a tombstone for a message without a key; return"
@@ -299,6 +318,32 @@ class Publisher:
         self, outputs: list[Encoded], transaction: Transaction | None = None
     ) -> tuple[list[Encoded], Failure | None]:
         """Return the outputs that have failed or were not sent, and the first cause."""
+        if not any(one.payload is TOMBSTONE and one.is_cancellation for one in outputs):
+            return await self._send(outputs, transaction)
+        # Only the last output of a name decides, so the cancellations can follow all sends.
+        last = {(one.topic, one.schedule_key): one for one in outputs}
+        cancellations = [one for one in last.values() if one.is_cancellation]
+        left, failure = await self._send([x for x in outputs if not x.is_cancellation], None)
+        if failure is not None:
+            return left + cancellations, failure
+        failures: list[Failure] = []
+
+        async def cancel(one: Encoded) -> None:
+            try:
+                if not failures:
+                    producer = await self._producers.producer(one.topic)
+                    await producer.cancel(schedule_key=one.schedule_key)
+                    return
+            except MagnetarError as error:
+                failures.append((one.topic, error))
+            left.append(one)
+
+        await for_each(cancel, cancellations, CANCELS_AT_ONCE)
+        return left, next(iter(failures), None)
+
+    async def _send(
+        self, outputs: list[Encoded], transaction: Transaction | None
+    ) -> tuple[list[Encoded], Failure | None]:
         tickets: list[Ticket] = []
         last: dict[tuple[str, str | None], Ticket] = {}
         errors: dict[int, MagnetarError] = {}

@@ -7,9 +7,19 @@ from collections import defaultdict
 
 import pytest
 
-from magnetar import App, ConsumerType, DeadLetterPolicy, Message, Output, ScheduleOutcome
+from magnetar import (
+    TOMBSTONE,
+    App,
+    ConsumerType,
+    DeadLetterPolicy,
+    InitialPosition,
+    Message,
+    Output,
+    ScheduleOutcome,
+)
 from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, OperationTimeout
 from magnetar.sending.producer_cache import ProducerCache
+from magnetar.sending.topic_schedule import TopicSchedule
 from magnetar.testing import wait_until_drained
 from magnetar.worker.outputs import Publisher
 from magnetar.worker.reports import report_of
@@ -193,6 +203,38 @@ def test_a_later_call_can_cancel_a_named_result(
 
     assert outcomes == [ScheduleOutcome.CANCELLED] * 3
     assert client.admin.schedule.count(output) == 0
+
+
+@pytest.mark.parametrize("kind", [ConsumerType.KeyShared, ConsumerType.Shared])
+def test_the_last_output_of_a_name_decides_although_a_cancellation_fails_once(
+    url, client, topic, monkeypatch, kind
+):
+    app, output, cancel, failed = App(), f"{topic}-out", TopicSchedule.cancel, []
+
+    async def failing_once(*arguments):
+        if not failed:
+            failed.append(True)
+            raise OperationTimeout("no response")
+        return await cancel(*arguments)
+
+    @app.function(topic, "s", output=output, consumer_type=kind)
+    def remind(commands: str):
+        for verb, name in commands.split():
+            if verb == "+":
+                yield Output(b"", deliver_after=3_600, schedule_key=name)
+            else:
+                yield Output(TOMBSTONE, schedule_key=name)
+
+    monkeypatch.setattr(TopicSchedule, "cancel", failing_once)
+    with client.create_producer(topic) as producer:
+        for commands in ("+a +b -b", "-c +c +d", "-a -e", "+f -f +f"):
+            producer.send_async(commands.encode())
+    drain(app, url, (topic, "s"))
+
+    waiting = client.admin.schedule.list(output).messages
+    assert failed and sorted(one.schedule_key for one in waiting) == [*"cdf"]
+    with client.create_reader(output, InitialPosition.Earliest) as reader:
+        assert not reader.has_message_available()
 
 
 def test_only_its_key_waits_for_a_named_result_and_the_wait_has_no_time_limit(
