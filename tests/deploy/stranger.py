@@ -22,6 +22,7 @@ from kazoo.exceptions import KazooException
 from ledger.framed_client import FramedBookieClient
 from ledger.wire import ReadRequest, Status
 from magnetar import Client
+from magnetar.entry import Formats
 from magnetar.errors import Unauthorized
 from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.network import Address
@@ -38,6 +39,7 @@ FIELDS = {
     "namespace": "public/default",
     "subscription": "check",
     "list_brokers": True,
+    "entry_formats": Formats.ALL,
 }
 PAGES = ("/", "/healthz", "/readyz", "/metrics")
 BOOKIE = [("GET", path) for path in (*PAGES, "/v1/bookie")] + [
