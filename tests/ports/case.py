@@ -53,7 +53,7 @@ class Case:
             self.admin.queues.create(topic, namespace=self.namespace)
         else:
             self.admin.topics.create(self.full(topic))
-        assert self.stats(topic).owner == "b2"
+        assert (owner := self.stats(topic).owner) == "b2", f"the owner is {owner!r}"
 
     def topics(self) -> set[str]:
         found = self.admin.topics.list(self.namespace).topics

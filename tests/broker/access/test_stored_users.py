@@ -54,6 +54,17 @@ MOSQUITTO_7 = (
 RABBITMQ = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
 
 
+@pytest.fixture(autouse=True)
+def checks_take_a_turn(monkeypatch):
+    """A thread may finish a cheap check before the next login of a flood has even begun."""
+
+    async def in_the_next_turn(work, wrap=asyncio.wrap_future):
+        await asyncio.sleep(0)
+        return await wrap(work)
+
+    monkeypatch.setattr(asyncio, "wrap_future", in_the_next_turn)
+
+
 @pytest.fixture
 async def node(made):
     """`shop/alice` is in the group `fleet`, which may use shop/sales."""

@@ -17,7 +17,10 @@ from tests.support.cluster import InProcessCluster
 ABOUT_ONE_BROKER = "/admin/v2/broker-stats/topics"
 ABSENT = ("group", "clientId", "mqttTopic", "subject", "connection")
 """What only the clients of other protocols create."""
-NEED_MORE = ("/access/permissions", "/access/explanation", "/diff", "/retained", "/backups/restore")
+NEED_MORE = (
+    *("/access/permissions", "/access/explanation", "/namedMessage"),
+    *("/diff", "/retained", "/backups/restore"),
+)
 """These need a query, a second version, an MQTT client or a restored topic."""
 QUESTIONS = [
     route.path
