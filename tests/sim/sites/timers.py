@@ -25,6 +25,10 @@ class Timers:
         self._chance = random.Random(f"{seed}/schedule keys")
         count = self._chance.choice((0, 4, 20, 40)) if seed >= FIRST_SEED_WITH_KEYS else 0
         self.keys = [f"k{number}" for number in range(count)]
+        self.is_restore_marked = count > 0 and random.Random(f"{seed}/marked").random() < 0.5
+        """Only a cluster that knows of its restore asks for the replacements that it lost (G15)."""
+        self.are_paused = False
+        """Whether a restore that is not marked will undo what is published now."""
         self.are_released = False
         self.waiting: dict[str, int] = {}
         """The number of messages with keys in each cluster's last listing."""
@@ -32,7 +36,7 @@ class Timers:
     def draw_batch(self) -> list[str]:
         """Return the keys of the next batch, or none if it is an ordinary one."""
         chance = self._chance
-        if not self.keys or self.are_released or chance.random() >= SHARE:
+        if not self.keys or self.are_paused or self.are_released or chance.random() >= SHARE:
             return []
         return chance.choices(self.keys, k=chance.randrange(1, 5))
 

@@ -223,10 +223,10 @@ class ValuesWorld(SitesWorld):
         self.compacting = True
         await self._publish_and_delete()
         if writes.scenario == "restore":
-            restore, delivered = sites[1].back_up(), dict(writes.delivered["b"])
+            restore, delivered = sites[1].back_up(is_marked=False), dict(writes.delivered["b"])
             await self._publish_and_delete()
             await self._publish_and_delete()
-            restore()
+            await restore()
             writes.delivered["b"] = delivered
         else:
             self.members = writes.names

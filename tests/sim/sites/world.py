@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from itertools import islice, permutations, product
 
 from broker.topic.topic import Topic
 from metadata.peers import Peer, PeerRepository, PeersRecord
+from metadata.restorations import Restorations
 from metadata.tenants import PoliciesRecord, PolicyRepository
 from tests.sim.cluster_world import ClusterWorld
 from tests.sim.config import draw
@@ -75,8 +76,11 @@ class Site(ClusterWorld):
         is_up = isinstance(owner, SiteBroker) and owner.running and owner.broker
         return owner.broker.registry.get(TOPIC) if is_up else None
 
-    def back_up(self) -> Callable[[], None]:
-        """Stop, copy all disks and start again. Return a function that restores the copy."""
+    def back_up(self, *, is_marked: bool) -> Callable[[], Awaitable[None]]:
+        """Stop, copy all disks and start again. Return a function that restores the copy.
+
+        `is_marked` says whether the operator then runs `cluster mark-restored`.
+        """
         self.stop_everything()
         tree = self.service.tree.copy()
         disks = [(one, one.machine.snapshot(), one.index.crash(0)) for one in self.bookies]
@@ -85,7 +89,7 @@ class Site(ClusterWorld):
         restore_objects = self.offloads and self.offloads.snapshot()
         self.start()
 
-        def restore() -> None:
+        async def restore() -> None:
             self.stop_everything()
             self.service.tree.set_back(tree)
             for bookie, snapshot, index in disks:
@@ -94,6 +98,9 @@ class Site(ClusterWorld):
             if restore_objects:
                 restore_objects()
             self.values.forget()  # ledger ids are used again
+            if is_marked:
+                store = self.service.connect(self.fabric.boot("restoring operator"))
+                await Restorations(store).note_whole(self.brokers[0].clock.wall_ms())
             self.start()
 
         return restore
@@ -317,9 +324,12 @@ class SitesWorld:
         """Restore a cluster, and let it publish before it reaches the peer with its lost data."""
         await self._publish_some()
         kept = len(self.record.sent), site.served.log.end_ordinal
-        restore = site.back_up()
+        timers = self.record.timers
+        restore = site.back_up(is_marked=timers.is_restore_marked)
+        timers.are_paused = not timers.is_restore_marked
         await self._publish_some()
-        restore()
+        await restore()
+        timers.are_paused = False
         self.record.restore_ended(*kept)
         self._faults["restore_site"] += 1
         self.part(site.name, other.name, self._chance.uniform(0, 2))

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from pathlib import Path
 
 import pytest
 
 from broker.topic.replication import receiver
 from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY
 from metadata.levels import LEVEL
+from tests.broker.topic.replication.backups import settle, two_sites
 from tests.broker.topic.replication.clusters import TOPIC, clusters
 from tests.support.waiting import eventually
 
@@ -46,3 +48,32 @@ async def test_a_peer_without_keys_drops_the_replaced_message(
             await east.drained()
         listed = await (await west.topic()).schedule.list()
         assert [one.size_bytes for one in listed.messages] == [len(b"newer")]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("is_replaced_by_peer", [False, True])
+async def test_a_restored_site_drops_a_message_that_was_replaced_since(
+    tmp_path: Path, is_replaced_by_peer: bool
+) -> None:
+    async with two_sites(tmp_path) as (east, west):
+
+        async def send(site, text: bytes) -> None:
+            async with await site.client.create_producer(TOPIC) as producer:
+                await producer.send(text, {SCHEDULE_KEY_PROPERTY: "a"}, deliver_after=600)
+            await settle(east, west)
+
+        await send(east, b"old")
+        backup = await east.back_up()
+        await send(west if is_replaced_by_peer else east, b"new")
+
+        await east.restore(backup, is_noticed=True)
+        topic = await east.topic()
+        await eventually(lambda: topic.state.replication.schedules_compared)
+        await settle(east, west)
+        schedule = (await west.topic()).schedule
+        await schedule.move((await schedule.keys.find("a")).place, 1)
+        await eventually(lambda: not schedule.unlogged)
+        await settle(east, west)
+
+        await eventually(lambda: not topic.schedule.unlogged)
+        assert await east.texts() == await west.texts() == ["new"]
