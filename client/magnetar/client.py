@@ -56,7 +56,7 @@ from magnetar.links.trust import ClientTls
 from magnetar.many_topics.multi_topic_consumer import MultiTopicConsumer
 from magnetar.many_topics.multi_topic_reader import AnyReader, MultiTopicReader, Start, single_start
 from magnetar.many_topics.table_view import TableView
-from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics
+from magnetar.many_topics.topic_choice import TopicPattern, Topics, chosen_topics, in_namespace
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer import TopicConsumer
 from magnetar.receiving.consumer_options import NEXT_IS_FOR_HANDLER, ConsumerOptions
@@ -439,7 +439,7 @@ class Client(Handling, Closable):
         for_handler = NEXT_IS_FOR_HANDLER.get()
         NEXT_IS_FOR_HANDLER.set(False)  # the consumer's tasks inherit the context
         return await self._subscribe(
-            self._connections.default_namespace.choice(chosen_topics(topic, pattern)),
+            in_namespace(self._connections.default_namespace, chosen_topics(topic, pattern)),
             ConsumerOptions(
                 subscription_name=subscription_name,
                 consumer_type=consumer_type,

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from magnetar.dead_letter_policy import DeadLetterPolicy
+from magnetar.default_namespace import USUAL, DefaultNamespace
 from magnetar.errors import InvalidArgument
 from magnetar.many_topics.own_dead_letters import OwnDeadLetters
 from magnetar.topic import DEFAULT_NAMESPACE, DEFAULT_TENANT, TopicName, check_name
@@ -110,3 +111,15 @@ def expanded(partitions: dict[str, int]) -> list[TopicName]:
         else:
             found[name] = None
     return list(found)
+
+
+def in_namespace(
+    default: DefaultNamespace, choice: tuple[TopicName, ...] | TopicPattern
+) -> tuple[TopicName, ...] | TopicPattern:
+    """Move the chosen topics or the pattern from `public/default` to the client's namespace."""
+    if isinstance(choice, tuple):
+        return tuple(dict.fromkeys(map(default.topic, choice)))
+    if choice.namespace != USUAL:
+        return choice
+    expression = choice.expression.replace(re.escape(USUAL), re.escape(default.name), 1)
+    return replace(choice, namespace=default.name, expression=expression)
