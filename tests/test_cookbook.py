@@ -26,6 +26,8 @@ PAGES = [
 ]
 OTHER_LANGUAGES = (COOKBOOK / "http.md", COOKBOOK / "grpc.md")
 """test_other_languages.py runs these pages."""
+RECIPES = COOKBOOK / "recipes.md"
+"""test_order_service.py and test_quix_streams.py run its programs."""
 
 
 def text_of(page: Path) -> str:
@@ -73,7 +75,10 @@ def test_every_page_is_listed_and_has_a_program_that_runs() -> None:
     ]
 
     assert unlisted == []
-    assert {page for page in GUIDES if not BLOCK.search(text_of(page))} == {*OTHER_LANGUAGES}
+    assert {page for page in GUIDES if not BLOCK.search(text_of(page))} == {
+        *OTHER_LANGUAGES,
+        RECIPES,
+    }
 
 
 @pytest.mark.parametrize("program", PROGRAMS)

@@ -2,11 +2,13 @@
 
 import random
 
+from ledger.limits import LedgerLimits
 from ledger.quorum import Quorums
 from ledger.repair.assembly import RepairParts
 from ledger.repair.copying import CopyCounters
 from ledger.repair.limits import RepairLimits
 from magnetar.runtime.clock import SystemClock
+from server.tools.fsck import LATE_COPIES_S
 from tests.support.waiting import eventually
 
 
@@ -20,7 +22,8 @@ class SkippingClock(SystemClock):
 
     async def sleep(self, seconds):
         self.skipped_s += seconds
-        await super().sleep(0)
+        # Writers collect copies by the event loop's time, and fsck waits for those.
+        await super().sleep(2 * LedgerLimits().collect_s if seconds == LATE_COPIES_S else 0)
 
 
 async def repair_parts(world, **limits):

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from datetime import timedelta
 from typing import Any
 
 import pytest
 
-from magnetar import Client, InitialPosition, ProducerInterceptor, ScheduledId, ScheduleOutcome
-from magnetar.admin.schedule_values import ScheduledMessage
+from magnetar import InitialPosition, ProducerInterceptor, ScheduledId, ScheduleOutcome
 from magnetar.errors import AlreadyClosed, ConnectionFailed, InvalidArgument
 from magnetar.links.connection import Connections
 from magnetar.links.stream import LinkLost
@@ -22,29 +19,17 @@ from magnetar.sending.producer import Producer
 from magnetar.sync import Client as BlockingClient
 from magnetar.wire import admin_pb2 as pb
 from magnetar.wire.errors import to_error
-from tests.broker.administered import AdminServed, admin_served
-from tests.broker.world import world
+from tests.client.sending.schedules import served, waiting
 
 CANCELLED, MOVED = ScheduleOutcome.CANCELLED, ScheduleOutcome.MOVED
 DELIVERED, UNKNOWN = ScheduleOutcome.DELIVERED, ScheduleOutcome.UNKNOWN
 HOUR_MS = 3_600_000
 
 
-@asynccontextmanager
-async def served() -> AsyncIterator[tuple[AdminServed, Client]]:
-    async with world() as made, admin_served(made) as broker, Client(broker.url) as client:
-        yield broker, client
-
-
 async def scheduled(producer: Producer, content: bytes = b"later") -> ScheduledId:
     found = await producer.send(content, deliver_after=timedelta(hours=1))
     assert isinstance(found, ScheduledId)
     return found
-
-
-async def waiting(client: Client, topic: str = "orders") -> dict[ScheduledId, ScheduledMessage]:
-    page = await client.admin.schedule.list(topic)
-    return {one.scheduled_id: one for one in page.messages}
 
 
 async def test_what_waits_is_cancelled_for_good() -> None:

@@ -11,7 +11,7 @@ from magnetar import InitialPosition, ProducerInterceptor, ScheduleOutcome
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotSupported
 from magnetar.sync import Client as BlockingClient
 from magnetar.wire import broker_pb2 as pb
-from tests.client.sending.test_rescheduling import served, waiting
+from tests.client.sending.schedules import served, waiting
 
 HOUR_S = 3_600
 

@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from broker.api.requests import Receipt
 from broker.settings import BrokerLimits
+from broker.topic.topic import Topic
 from ledger.position import BEFORE_FIRST
 from magnetar.entry import EntryView, ScheduleMark, SchedulePlace, parse_prefix
+from metadata.topics import TopicRecord
 from tests.broker.world import Node, Publisher, World
 from tests.support.waiting import eventually
 
@@ -91,3 +93,18 @@ async def takeover(made: World, node: Node, name: str, limits: BrokerLimits | No
     following.clock.wall_offset_ms = offset_ms
     await following.topic()
     return following
+
+
+async def flushed(topic: Topic) -> None:
+    """What waits in memory is in a run."""
+    topic.schedule.reduce()
+    await eventually(lambda: not topic.schedule.is_reducing)
+
+
+async def maintained(topic: Topic) -> TopicRecord:
+    """The topic's record after some rounds of maintenance."""
+    for _ in range(4):
+        await topic.write_checkpoint()
+        await topic.maintain()
+        await eventually(lambda: not topic.schedule.is_reducing)
+    return topic.log.managed.record

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 
 from broker.settings import BrokerLimits
-from broker.topic.topic import Topic
 from magnetar.entry import SchedulePlace
-from metadata.topics import TopicRecord
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
     delayed,
+    flushed,
+    maintained,
     pass_time,
     place_of,
     schedule,
@@ -23,27 +23,12 @@ from tests.support.waiting import eventually
 BOOKIES = ("k1", "k2", "k3")
 
 
-async def flushed(topic: Topic) -> None:
-    """What waits in memory is in a run."""
-    topic.schedule.reduce()
-    await eventually(lambda: not topic.schedule.is_reducing)
-
-
 async def one_run(node: Node, publisher: Publisher, count: int) -> list[SchedulePlace]:
     """Of `count` messages that are due in an hour."""
     due_ms = node.clock.wall_ms() + HOUR_MS
     receipt = await schedule(publisher, *((b"%d" % n, due_ms + n) for n in range(count)))
     await flushed(await node.topic())
     return [place_of(receipt, n) for n in range(count)]
-
-
-async def maintained(topic: Topic) -> TopicRecord:
-    """The topic's record after some rounds of maintenance."""
-    for _ in range(4):
-        await topic.write_checkpoint()
-        await topic.maintain()
-        await eventually(lambda: not topic.schedule.is_reducing)
-    return topic.log.managed.record
 
 
 async def test_runs_that_name_the_same_messages_do_not_keep_each_other() -> None:

@@ -25,13 +25,14 @@ from metadata.levels import LEVEL
 from tests.broker import backing_up
 from tests.broker.topic.schedule.scheduled import (
     HOUR_MS,
+    flushed,
+    maintained,
     pass_time,
     place_of,
     stored,
     takeover,
     until_stored,
 )
-from tests.broker.topic.schedule.test_at_rest import flushed, maintained
 from tests.broker.world import Publisher, settle, world
 from tests.support.waiting import eventually
 
