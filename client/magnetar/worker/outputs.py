@@ -164,9 +164,9 @@ class Outputs:
             time_to_live=output.time_to_live,
             priority=output.priority,
         )
-        if options.deliver_at_ms is not None or key is not None:
+        found.append(one := Encoded(topic, payload, options))
+        if options.deliver_at_ms is not None or one.is_cancellation:
             self._check_delay(topic)
-        found.append(Encoded(topic, payload, options))
 
     def _check_delay(self, topic: str) -> None:
         if self.transaction_timeout_s is not None:
@@ -318,7 +318,7 @@ class Publisher:
         self, outputs: list[Encoded], transaction: Transaction | None = None
     ) -> tuple[list[Encoded], Failure | None]:
         """Return the outputs that have failed or were not sent, and the first cause."""
-        if not any(one.payload is TOMBSTONE and one.is_cancellation for one in outputs):
+        if not any(one.is_cancellation for one in outputs):
             return await self._send(outputs, transaction)
         # Only the last output of a name decides, so the cancellations can follow all sends.
         last = {(one.topic, one.schedule_key): one for one in outputs}

@@ -21,7 +21,7 @@ from magnetar.errors import BacklogQuotaExceeded, InvalidArgument, OperationTime
 from magnetar.sending.producer_cache import ProducerCache
 from magnetar.sending.topic_schedule import TopicSchedule
 from magnetar.testing import wait_until_drained
-from magnetar.worker.outputs import Publisher
+from magnetar.worker.outputs import Outputs, Publisher
 from magnetar.worker.reports import report_of
 from tests.client.worker.conftest import read_all
 from tests.client.worker.jobs import drain
@@ -235,6 +235,16 @@ def test_the_last_output_of_a_name_decides_although_a_cancellation_fails_once(
     assert failed and sorted(one.schedule_key for one in waiting) == [*"cdf"]
     with client.create_reader(output, InitialPosition.Earliest) as reader:
         assert not reader.has_message_available()
+
+
+@pytest.mark.parametrize(
+    "named", [{"schedule_key": "a"}, {"properties": {"magnetar.schedule_key": "a"}}]
+)
+def test_a_transaction_takes_no_cancellation(named):
+    outputs = Outputs("persistent://public/default/out", None, transaction_timeout_s=10)
+
+    with pytest.raises(InvalidArgument, match="exactly_once cannot delay or cancel"):
+        outputs.collect(Output(TOMBSTONE, **named))
 
 
 def test_only_its_key_waits_for_a_named_result_and_the_wait_has_no_time_limit(
