@@ -1,8 +1,8 @@
 """Compare a worker on a standalone server with Celery on one node of RabbitMQ.
 
 Each is one process that works off a backlog of empty jobs with a plain function. The jobs are on
-disk, and are acknowledged after the function has returned. Celery has its fastest pool for this,
-a large prefetch, and no results or events.
+disk, and are acknowledged after the function has returned. Celery has the pool `solo`, a large
+prefetch, and no results or events.
 """
 
 from __future__ import annotations

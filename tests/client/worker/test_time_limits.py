@@ -73,7 +73,7 @@ def test_a_call_that_swallows_its_cancellation_fails_too(url, client, topic, is_
 def test_a_call_that_blocks_the_event_loop_is_logged_with_its_stack(
     url, client, topic, caplog, monkeypatch, in_own_task
 ):
-    monkeypatch.setattr("magnetar.handlers.time_limit.LOOK_S", 0.01, raising=False)
+    monkeypatch.setattr("magnetar.handlers.time_limit.LOOK_S", 0.01)
     app = App()
 
     async def make_a_blocking_request():
