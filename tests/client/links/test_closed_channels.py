@@ -45,7 +45,7 @@ async def test_failed_attempts_to_connect_leave_no_call(calls_in_memory, hangs_u
 
     def accept(_reader, writer):
         writers.append(writer)
-        if hangs_up:
+        if hangs_up or not server.is_serving():
             writer.close()
 
     server = await asyncio.start_server(accept, LOOPBACK, 0)

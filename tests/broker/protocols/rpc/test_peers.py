@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from contextlib import asynccontextmanager
 
 import grpc
@@ -19,9 +20,8 @@ from tests.support.waiting import eventually
 @asynccontextmanager
 async def silent_peer(monkeypatch):
     """Yield a pool, and a function that calls a server which completes no handshake."""
-    writers = []
-    server = await asyncio.start_server(lambda _, writer: writers.append(writer), LOOPBACK, 0)
-    address = f"{LOOPBACK}:{server.sockets[0].getsockname()[1]}"
+    server = socket.create_server((LOOPBACK, 0))  # never accepts, so no connection outlives it
+    address = f"{LOOPBACK}:{server.getsockname()[1]}"
     peers = Peers(timeout_s=30, access=lambda: None)
     monkeypatch.setattr(peers, "metadata", tuple)
 
@@ -34,8 +34,6 @@ async def silent_peer(monkeypatch):
     finally:
         await peers.close()
         server.close()
-        for writer in writers:
-            writer.close()
 
 
 async def test_a_failed_call_does_not_give_a_waiting_one_an_unknown_outcome(monkeypatch):
