@@ -2,7 +2,7 @@
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: bytecode zookeeper help setup demo playground test test-extended test-newest test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-peers proto reference docs packages images clean
+.PHONY: bytecode zookeeper help setup demo playground test test-extended test-newest test-compose test-all test-interop lint format types sim sim-mutants lifecycle lifecycle-mutants differential chaos soak bench bench-features bench-peers proto reference docs packages images clean
 
 python := .venv/bin/python
 packages := client/magnetar serverlib metadata ledger bookie tenants broker server
@@ -137,8 +137,11 @@ soak: bytecode zookeeper ## Run all protocols and features under random faults, 
 	@MINUTES=$(if $(filter-out 0,$(MINUTES)),$(MINUTES),90) SEED=$(or $(SEED),1) \
 		$(python) -m pytest -s tests/chaos/test_long_run.py
 
-bench: bytecode zookeeper ## Measure Magnetar and a bare data path on the same disk
+bench: bytecode zookeeper ## Measure failures, large backlogs and many clients
 	@$(python) -m bench
+
+bench-features: bytecode ## Time each feature beside its plain path and the last release (needs micromamba)
+	@$(python) -m bench.features
 
 bench-peers: bytecode zookeeper ## Compare with Kafka, Pulsar and RabbitMQ (needs `scripts/system-packages peers` and micromamba)
 	@scripts/setup peers

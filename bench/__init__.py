@@ -1,6 +1,5 @@
-"""Benchmarks of Magnetar, compared with a bare data path on the same disk.
+"""Benchmarks of Magnetar. docs/performance.md has the results.
 
-Absolute figures vary on a shared machine. The ratio to a baseline that ran in the same minute shows
-what safety costs. Start reading at `bench.rows`, which lists the benchmarks, then at
-`bench.__main__`. docs/performance.md has the results.
+`bench.features` times each feature, and `bench.peers` compares Magnetar with other systems.
+`bench.rows` lists the benchmarks of failures and of large sizes, which `bench.__main__` runs.
 """

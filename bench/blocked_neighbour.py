@@ -13,7 +13,7 @@ from typing import Final
 
 import aiohttp
 
-from bench.children import collect_figures
+from bench.children import read_figures
 from bench.magnetar_rows import in_loop, start_load
 from bench.one_broker import one_broker
 from bench.percentiles import Figures
@@ -110,7 +110,7 @@ async def _measure(cluster: ProcessCluster, client: Client, port: str, pairs: in
     async def p99_ms() -> float:
         await asyncio.sleep(SETTLE_S)
         producer = start_load(cluster, "quiet", *paced)
-        return (await asyncio.to_thread(collect_figures, producer, None, 0))["p99_ms"]
+        return (await asyncio.to_thread(read_figures, producer))["p99_ms"]
 
     alone, beside = [], []
     for _ in range(pairs):

@@ -30,21 +30,3 @@ def read_figures(child: Child, limit_s: float = LOAD_LIMIT_S) -> Figures:
         )
     figures: Figures = json.loads(child.log_end().splitlines()[-1])
     return figures
-
-
-def collect_figures(producer: Child, consumer: Child | None, messages: int) -> Figures:
-    """Wait for both clients and return the producer's figures with `through_per_s`.
-
-    `through_per_s` is the message rate from the first send until the last message was both
-    acknowledged and consumed. Raises ProcessFailed if a client fails.
-    """
-    figures = read_figures(producer)
-    if consumer is not None:
-        ended_s = read_figures(consumer)["ended_s"]
-        if "began_s" in figures:
-            consumed_per_s = messages / (ended_s - figures["began_s"])
-            figures["through_per_s"] = round(min(figures["messages_per_s"], consumed_per_s))
-    elif "messages_per_s" in figures:
-        figures["through_per_s"] = figures["messages_per_s"]
-    figures.pop("began_s", None)
-    return figures

@@ -9,7 +9,7 @@ from typing import Final
 
 from bench.magnetar_rows import new_topic
 from bench.percentiles import Figures
-from bench.profile import peak_mb
+from bench.usage import peak_mb
 from magnetar import TOMBSTONE, Client
 from server.local.process_cluster import ProcessCluster
 

@@ -24,12 +24,10 @@ from aiohttp import ClientSession
 from bench import report
 from bench.__main__ import RESULTS
 from bench.console_load import Load, name_of
-from bench.inspection_rows import NO_SCAN
 from bench.magnetar_rows import in_loop
 from bench.many_topics import AS_SHIPPED
 from bench.percentiles import Figures
-from bench.report import Measured
-from bench.rows import Kind, Row, Target
+from bench.report import Measured, Row, Target
 from broker.protocols.http.console.listing import PAGE_ROWS
 from magnetar.tokens import Key
 from server.local.ports import LOOPBACK
@@ -65,11 +63,13 @@ TARGETS: Final = (
     Target("topics_loaded_by_pages", maximum=0),
     Target("wrong_pages", maximum=0),
 )
-CONNECTED: Final = Row("connected", "lists, while all is connected", Kind.FEATURE, TARGETS)
+NO_SCAN: Final = ("--set", "topic_scan_interval_s=86400")
+"""The periodic scan loads topics to apply retention. Without it, only a page could load one."""
+CONNECTED: Final = Row("connected", "lists, while all is connected", None, TARGETS)
 RESTARTED: Final = Row(
     "restarted",
     "lists, after a restart of the brokers",
-    Kind.FEATURE,
+    None,
     (*TARGETS, Target("loaded_topics", maximum=0)),
 )
 

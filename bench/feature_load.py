@@ -16,7 +16,7 @@ from typing import Final
 import uvloop
 
 from bench.percentiles import Figures
-from magnetar import Client, CompressionType, ConsumerType, InitialPosition
+from magnetar import Client, ConsumerType, InitialPosition
 from magnetar.errors import OperationTimeout
 
 TOGETHER: Final = 10_000
@@ -26,28 +26,15 @@ QUIET_MS: Final = 3_000
 COUNTED_TOGETHER: Final = 2_000
 
 
-async def numbered(
-    url: str, topic: str, count: int, size_bytes: int, codec: str, tag_each: int
-) -> Figures:
-    """Publish `count` numbered messages; every `tag_each`-th has the tag A, the others B."""
-    filler = (b"magnetar measures what it says, " * (size_bytes // 32 + 1))[:size_bytes]
-    filler = filler[NUMBER_BYTES:]
-    compression = CompressionType[codec]
-    async with (
-        Client(url) as client,
-        await client.create_producer(topic, compression_type=compression) as producer,
-    ):
+async def numbered(url: str, topic: str, count: int) -> Figures:
+    """Publish `count` numbered messages of 100 B."""
+    filler = bytes(100 - NUMBER_BYTES)
+    async with Client(url) as client, await client.create_producer(topic) as producer:
         began_s = time.perf_counter()
         for first in range(0, count, COUNTED_TOGETHER):
             numbers = range(first, min(first + COUNTED_TOGETHER, count))
             payloads = [one.to_bytes(NUMBER_BYTES, "little") + filler for one in numbers]
-            if not tag_each:
-                await producer.send_many(payloads)
-                continue
-            for number, payload in zip(numbers, payloads, strict=True):
-                while not producer.pending_bytes < 8 << 20:
-                    await asyncio.sleep(0.001)
-                producer.send(payload, tag="B" if number % tag_each else "A")
+            await producer.send_many(payloads)
         await producer.flush()
         elapsed_s = time.perf_counter() - began_s
     return {"messages_per_s": round(count / elapsed_s)}
@@ -114,12 +101,12 @@ async def verify_even(url: str, topic: str, count: int) -> Figures:
     }
 
 
-async def drain(url: str, topic: str, count: int, subscription: str, tags: str) -> Figures:
+async def drain(url: str, topic: str, count: int) -> Figures:
     """Consume and acknowledge `count` messages of a backlog, and return the rate."""
     taken = 0
     async with Client(url, operation_timeout_seconds=120) as client:
         consumer = await client.subscribe(
-            topic, subscription, initial_position=InitialPosition.Earliest, tags=tags
+            topic, SUBSCRIPTION, initial_position=InitialPosition.Earliest
         )
         began_s = time.perf_counter()
         while taken < count:
@@ -132,37 +119,28 @@ async def drain(url: str, topic: str, count: int, subscription: str, tags: str) 
     return {"messages_per_s": round(count / elapsed_s), "seconds": round(elapsed_s, 2)}
 
 
-async def _run(arguments: argparse.Namespace) -> Figures:
-    gc.freeze()
-    gc.set_threshold(50_000, 20, 20)
-    url, topic, count = arguments.url, arguments.topic, arguments.count
-    match arguments.role:
-        case "numbered":
-            return await numbered(
-                url, topic, count, arguments.size, arguments.codec, arguments.tag_each
-            )
-        case "acknowledge-odd":
-            return await acknowledge_odd(url, topic, count)
-        case "verify-even":
-            return await verify_even(url, topic, count)
-        case _:
-            return await drain(url, topic, count, arguments.subscription, arguments.tags)
+ROLES: Final = {
+    "numbered": numbered,
+    "acknowledge-odd": acknowledge_odd,
+    "verify-even": verify_even,
+    "drain": drain,
+}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.feature_load", description=__doc__)
-    parser.add_argument("role", choices=["numbered", "acknowledge-odd", "verify-even", "drain"])
+    parser.add_argument("role", choices=ROLES)
     parser.add_argument("url")
     parser.add_argument("topic")
     parser.add_argument("--count", type=int, default=0)
-    parser.add_argument("--size", type=int, default=100)
-    parser.add_argument("--codec", default="NONE", choices=[one.name for one in CompressionType])
-    parser.add_argument("--tag-each", type=int, default=0)
-    parser.add_argument("--subscription", default=SUBSCRIPTION)
-    parser.add_argument("--tags", default="*")
-    arguments = parser.parse_args()
+    given = parser.parse_args()
+    gc.freeze()
+    gc.set_threshold(50_000, 20, 20)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        print(json.dumps(runner.run(_run(arguments))), flush=True)
+        print(
+            json.dumps(runner.run(ROLES[given.role](given.url, given.topic, given.count))),
+            flush=True,
+        )
 
 
 if __name__ == "__main__":

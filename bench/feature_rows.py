@@ -1,4 +1,4 @@
-"""Benchmarks of backlogs, acknowledgement holes, filters and changing consumer groups."""
+"""Benchmarks of backlogs, acknowledgement holes and changing consumer groups."""
 
 from __future__ import annotations
 
@@ -8,43 +8,13 @@ import json
 import statistics
 import sys
 import time
-from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
-from bench.amqp_rows import queue_backlog, temporary_queues
-from bench.blocked_neighbour import blocked_neighbour
-from bench.blocking import blocking
-from bench.children import collect_figures
-from bench.client_failover import kafka_owner_killed, pulsar_owner_killed
-from bench.compaction_killed import compaction_killed
-from bench.distant_sites import distant_sites
-from bench.elastic import hand_offs, rolling_restart, scale_bookies, scale_brokers
-from bench.inspection_rows import console, search
-from bench.kafka_rows import idle_consumer, short_lived_producers
+from bench.children import read_figures
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, new_topic, next_number, resident_mb
-from bench.many_topics import many_topics
-from bench.memory_rows import many_clients, peak_shaving
-from bench.mqtt_rows import (
-    beside_mosquitto,
-    many_devices,
-    many_logins,
-    many_mqtt_topics,
-    many_retained,
-    retained_reads,
-)
-from bench.noisy_neighbour import noisy_neighbour
-from bench.order_rows import global_order, scaling_up
 from bench.percentiles import Figures, latencies_ms
-from bench.repair import repair
-from bench.resize import resize
-from bench.scheduled_killed import scheduled_killed
-from bench.scheduled_rows import overdue, scheduled
-from bench.secured import secured
-from bench.takeover import takeover
-from bench.two_sites import replication, site_outage
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from server.local.commands import tree_environment
 from server.local.process_cluster import ProcessCluster
@@ -56,9 +26,6 @@ QUICK_SHARE: Final = 20
 INTERLEAVED: Final = 5
 PACED_SECONDS: Final = 6
 PACED_RATE: Final = 1_000
-FILTERED_MESSAGES: Final = 300_000
-FILTERED_BYTES: Final = 1_024
-WANTED_EACH: Final = 10
 GROUP: Final = 20
 GROUP_RATE: Final = 4_000
 GROUP_SECONDS: Final = 10.0
@@ -77,7 +44,7 @@ def _child(cluster: ProcessCluster, role: str, topic: str, *more: str) -> Child:
 
 
 def _run(cluster: ProcessCluster, role: str, topic: str, *more: str) -> Figures:
-    return collect_figures(_child(cluster, role, topic, *more), None, 0)
+    return read_figures(_child(cluster, role, topic, *more))
 
 
 def _shrunk(count: int, quick: bool) -> int:
@@ -165,28 +132,6 @@ def holes(cluster: ProcessCluster, quick: bool) -> Figures:
         "acknowledging_per_s": acknowledged["messages_per_s"],
         "redelivered_per_s": verified["messages_per_s"],
     }
-
-
-def filters(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Measure stored messages scanned per second, with no filter and with a 10 % filter."""
-    count = _shrunk(FILTERED_MESSAGES, quick)
-    figures: Figures = {}
-    for codec in ("NONE", "LZ4", "ZSTD"):
-        topic = new_topic()
-        _run(
-            cluster, "numbered", topic, "--count", str(count), "--size", str(FILTERED_BYTES),
-            "--codec", codec, "--tag-each", str(WANTED_EACH),
-        )  # fmt: skip
-        whole = _run(cluster, "drain", topic, "--count", str(count), "--subscription", "all")
-        part = _run(
-            cluster, "drain", topic, "--count", str(count // WANTED_EACH), "--subscription",
-            "some", "--tags", "A",
-        )  # fmt: skip
-        name = codec.lower()
-        figures[f"{name}_all_per_s"] = whole["messages_per_s"]
-        figures[f"{name}_tenth_passed_per_s"] = round(count / part["seconds"])
-        figures[f"{name}_tenth_ratio"] = round(whole["seconds"] / part["seconds"], 2)
-    return figures
 
 
 class _Member:
@@ -308,52 +253,3 @@ def slow_consumers(cluster: ProcessCluster, _quick: bool) -> Figures:
         "p99_alone_ms": alone_ms,
         "p99_beside_ms": beside_ms,
     }
-
-
-MEASURES: Final[dict[str, Callable[[ProcessCluster, bool], Figures]]] = {
-    "takeover": takeover,
-    "kafka-owner-killed": kafka_owner_killed,
-    "pulsar-owner-killed": pulsar_owner_killed,
-    "resize": resize,
-    "blocking": blocking,
-    "search": search,
-    "console": console,
-    "secured": secured,
-    "secured-clients": partial(secured, plain_storage=True),
-    "replication": replication,
-    "site-outage": site_outage,
-    "distant-sites": distant_sites,
-    "elastic-brokers": scale_brokers,
-    "hand-offs": hand_offs,
-    "elastic-bookies": scale_bookies,
-    "rolling-restart": rolling_restart,
-    "backlog": backlog,
-    "holes": holes,
-    "filters": filters,
-    "group-changes": group_changes,
-    "keyed-group-changes": keyed_group_changes,
-    "scaling-up": scaling_up,
-    "global-order": global_order,
-    "slow-consumers": slow_consumers,
-    "noisy-neighbour": noisy_neighbour,
-    "blocked-neighbour": blocked_neighbour,
-    "many-clients": many_clients,
-    "many-topics": many_topics,
-    "kafka-idle": idle_consumer,
-    "kafka-producers": short_lived_producers,
-    "queue-backlog": queue_backlog,
-    "temporary-queues": temporary_queues,
-    "mqtt-devices": many_devices,
-    "mqtt-logins": many_logins,
-    "mqtt-topics": many_mqtt_topics,
-    "mqtt-retained": many_retained,
-    "mqtt-retained-reads": retained_reads,
-    "mqtt-rate": beside_mosquitto,
-    "repair": repair,
-    "peak-shaving": peak_shaving,
-    "scheduled": scheduled,
-    "compaction-killed": compaction_killed,
-    "scheduled-killed": scheduled_killed,
-    "overdue": overdue,
-}
-"""The function of each benchmark, by its name in `bench.rows`."""

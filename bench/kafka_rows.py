@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from bench.magnetar_rows import in_loop, resident_mb
 from bench.percentiles import Figures
-from bench.profile import processor_s
+from bench.usage import processor_s
 from broker.protocols.kafka.messages.records import InitProducerIdRequest
 from magnetar.runtime.network import Address
 from server.local.ports import LOOPBACK

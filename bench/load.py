@@ -24,22 +24,8 @@ from magnetar.errors import ProducerQueueFull
 AnyProducer = Producer | PartitionedProducer
 
 MESSAGES_PER_CALL: Final = 512
-SENDS_PER_YIELD: Final = 64
-"""`send` does not block, so the loop yields to the event loop after this many calls."""
 PACED_SIZE_BYTES: Final = 1024
 RECEIVED_TOGETHER: Final = 10_000
-
-
-async def _send_each(producer: AnyProducer, payload: bytes, count: int) -> None:
-    send = producer.send
-    for number in range(count):
-        try:
-            send(payload)
-        except ProducerQueueFull:
-            await producer.ready()
-            send(payload)
-        if number % SENDS_PER_YIELD == 0:
-            await asyncio.sleep(0)
 
 
 async def _send_many(producer: AnyProducer, payload: bytes, count: int) -> None:
@@ -49,14 +35,13 @@ async def _send_many(producer: AnyProducer, payload: bytes, count: int) -> None:
     await producer.send_many([payload] * (count % MESSAGES_PER_CALL))
 
 
-async def saturate(url: str, topic: str, count: int, size_bytes: int, call: str) -> Figures:
+async def saturate(url: str, topic: str, count: int, size_bytes: int) -> Figures:
     """Publish `count` messages at full speed and return the rates up to the last receipt."""
-    send_all = _send_many if call == "send_many" else _send_each
     payload = os.urandom(size_bytes)
     async with Client(url) as client, await client.create_producer(topic) as producer:
         began_s = time.monotonic()
         started, cpu = time.perf_counter(), time.process_time()
-        await send_all(producer, payload, count)
+        await _send_many(producer, payload, count)
         await producer.flush()
         elapsed_s = time.perf_counter() - started
         cpu_s = time.process_time() - cpu
@@ -166,9 +151,7 @@ async def _run(arguments: argparse.Namespace) -> Figures:
     gc.set_threshold(50_000, 20, 20)
     url, topic = arguments.url, arguments.topic
     if arguments.role == "saturate":
-        return await saturate(
-            url, topic, arguments.count, arguments.size, "send" if arguments.each else "send_many"
-        )
+        return await saturate(url, topic, arguments.count, arguments.size)
     if arguments.role == "paced":
         return await paced(url, topic, arguments.rate, arguments.seconds)
     return await consume(url, topic, arguments.count)
@@ -181,7 +164,6 @@ def main() -> None:
     parser.add_argument("topic")
     parser.add_argument("--count", type=int, default=0)
     parser.add_argument("--size", type=int, default=1024)
-    parser.add_argument("--each", action="store_true", help="use `send` instead of `send_many`")
     parser.add_argument("--rate", type=int, default=0)
     parser.add_argument("--seconds", type=int, default=10)
     arguments = parser.parse_args()

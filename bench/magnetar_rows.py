@@ -6,26 +6,21 @@ import asyncio
 import itertools
 import sys
 import time
-from collections.abc import Coroutine, Mapping
+from collections.abc import Coroutine
 from pathlib import Path
 from typing import Any, Final
 
 import uvloop
 
-from bench.children import collect_figures
 from bench.load import Paced
 from bench.percentiles import Figures
-from bench.rows import Row
-from magnetar import Client, InitialPosition
+from magnetar import Client
 from magnetar.errors import MagnetarError
 from server.local.commands import magnetar, tree_environment
 from server.local.ports import LOOPBACK, free_port
 from server.local.process_cluster import ProcessCluster
 from server.local.processes import Child, start, stop
 
-CATCH_UP_MESSAGES: Final = 300_000
-CATCH_UP_RATE: Final = 10_000
-READ_TOGETHER: Final = 10_000
 KILLED_RATE: Final = 1_000
 KILL_AFTER_S: Final = 3.0
 KILLED_RUN_S: Final = 10.0
@@ -44,88 +39,10 @@ def new_topic() -> str:
     return f"persistent://public/default/bench-{next(_numbers)}"
 
 
-def start_load(
-    cluster: ProcessCluster, name: str, *arguments: str, variables: Mapping[str, str] | None = None
-) -> Child:
+def start_load(cluster: ProcessCluster, name: str, *arguments: str) -> Child:
     command = [sys.executable, "-m", "bench.load", *arguments]
     log = cluster.directory / f"{name}-{next(_numbers)}.log"
-    return start(name, command, log, {**tree_environment(), **(variables or {})})
-
-
-def run_load(
-    cluster: ProcessCluster, row: Row, url: str = "", variables: Mapping[str, str] | None = None
-) -> Figures:
-    """Run the row's load with each client in its own process, and return the figures."""
-    load, topic, url = row.load, new_topic(), url or cluster.service_url
-    assert load is not None
-    children: list[Child] = []
-    try:
-        consumer = None
-        if load.consume:
-            consumer = start_load(
-                cluster,
-                "consumer",
-                "consume",
-                url,
-                topic,
-                "--count",
-                str(load.messages),
-                variables=variables,
-            )
-            children.append(consumer)
-            consumer.wait_until_ready("ready")
-        if load.kind == "saturate":
-            wanted = [
-                "saturate",
-                url,
-                topic,
-                "--count",
-                str(load.first),
-                "--size",
-                str(load.second),
-                *(["--each"] if row.call == "send" else []),
-            ]
-        else:
-            wanted = ["paced", url, topic, "--rate", str(load.first), "--seconds", str(load.second)]
-        producer = start_load(cluster, "producer", *wanted, variables=variables)
-        children.append(producer)
-        return collect_figures(producer, consumer, load.messages)
-    finally:
-        for child in children:
-            child.kill()
-
-
-def catch_up(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Measure a reader that starts at the first message while new ones are published."""
-    count, topic, url = CATCH_UP_MESSAGES // (4 if quick else 1), new_topic(), cluster.service_url
-    backlog = start_load(cluster, "backlog", "saturate", url, topic, "--count", str(count))
-    collect_figures(backlog, None, count)
-    seconds = max(5, count // 20_000)
-    publisher = start_load(
-        cluster, "publisher", "paced", url, topic, "--rate", str(CATCH_UP_RATE), "--seconds",
-        str(seconds),
-    )  # fmt: skip
-    try:
-        figures = in_loop(_read(url, topic, count))
-        return {**figures, "publish_p99_ms": collect_figures(publisher, None, 0)["p99_ms"]}
-    finally:
-        publisher.kill()
-
-
-async def _read(url: str, topic: str, count: int) -> Figures:
-    async with (
-        Client(url) as client,
-        await client.create_reader(topic, InitialPosition.Earliest) as reader,
-    ):
-        read = read_bytes = 0
-        began_s = time.perf_counter()
-        while read < count:
-            messages = await reader.read_many(READ_TOGETHER)
-            for message in messages:
-                read_bytes += len(message.data)
-            read += len(messages)
-        elapsed_s = time.perf_counter() - began_s
-    return {"read_per_s": round(read / elapsed_s), "mb_per_s": round(read_bytes / elapsed_s / 1e6)}
+    return start(name, command, log, tree_environment())
 
 
 def in_loop[T](work: Coroutine[Any, Any, T]) -> T:
@@ -134,7 +51,7 @@ def in_loop[T](work: Coroutine[Any, Any, T]) -> T:
         return runner.run(work)
 
 
-def owner_killed(cluster: ProcessCluster) -> Figures:
+def owner_killed(cluster: ProcessCluster, _quick: bool) -> Figures:
     """Kill the topic's owner while 1,000 messages per second are published, then restart it."""
     topic = new_topic()
     owner = asyncio.run(cluster.owner_of(topic))
@@ -144,7 +61,7 @@ def owner_killed(cluster: ProcessCluster) -> Figures:
         cluster.restart(owner)
 
 
-def bookie_killed(cluster: ProcessCluster) -> Figures:
+def bookie_killed(cluster: ProcessCluster, _quick: bool) -> Figures:
     """Kill a bookie while 1,000 messages per second are published, then restart it."""
     victim = cluster.bookie_names[0]
     try:
@@ -181,9 +98,9 @@ async def _publish_and_kill(cluster: ProcessCluster, topic: str, victim: str) ->
     }
 
 
-def standalone(directory: Path) -> Figures:
+def standalone(outer: ProcessCluster, _quick: bool) -> Figures:
     """Measure the time from process start to the first durable message, and the memory then."""
-    port, name = free_port(), f"standalone-{next(_numbers)}"
+    directory, port, name = outer.directory, free_port(), f"standalone-{next(_numbers)}"
     command = magnetar(
         "standalone", "--data", str(directory / name), "--port", str(port), "--http-port",
         str(free_port()),

@@ -1,14 +1,12 @@
-"""Benchmarks of many MQTT devices, topics and retained messages, and of QoS 1 beside Mosquitto."""
+"""Benchmarks of many MQTT devices, topics and retained messages."""
 
 from __future__ import annotations
 
 import asyncio
 import hashlib
 import itertools
-import json
 import resource
 import secrets
-import shutil
 import tempfile
 import time
 from base64 import b64encode
@@ -17,23 +15,20 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import AsyncExitStack
 from multiprocessing import get_context
 from pathlib import Path
-from statistics import median
 from typing import Final
 
 from bench.magnetar_rows import in_loop, resident_mb
 from bench.one_broker import count_nodes, one_broker
-from bench.peers.servers import mosquitto, run_tool
+from bench.peers.servers import run_tool
 from bench.percentiles import Figures, latencies_ms
-from bench.profile import processor_s
+from bench.usage import processor_s
 from magnetar import Client
 from magnetar.runtime.network import Address
 from magnetar.tokens import Key
-from server.local.commands import ROOT, magnetar, tree_environment
-from server.local.ports import free_port
+from server.local.commands import magnetar, tree_environment
 from server.local.process_cluster import ProcessCluster
 from tests.broker.protocols.mqtt.raw import PERSISTENT, Raw, Will, connected, packet
 
-PAHO_GO: Final = "github.com/eclipse/paho.mqtt.golang@v1.5.2"
 QUICK_SHARE: Final = 100
 DEVICES: Final = 10_000
 AT_ONCE: Final = 100
@@ -42,9 +37,6 @@ WINDOW: Final = 500
 READERS: Final = 200
 READ_EACH: Final = 1_000
 PUBLISH_INTERVAL_S: Final = 0.005
-PUBLISHERS: Final = 100
-ROUNDS: Final = 3
-ROUND_S: Final = 8
 KEEP_ALIVE_S: Final = 60
 IDLE_S: Final = 2 * KEEP_ALIVE_S
 ITERATIONS: Final = 4_096
@@ -246,34 +238,3 @@ def retained_reads(outer: ProcessCluster, quick: bool) -> Figures:
     ):
         other_process.submit(_read_retained, address, 0).result()  # so that it has started
         return in_loop(run(address, pid))
-
-
-def go_client() -> Path:
-    """Build `mqtt_devices.go`. The first time, this needs the network."""
-    folder = ROOT / "build" / "bench" / "mqtt"
-    folder.mkdir(parents=True, exist_ok=True)
-    shutil.copy(Path(__file__).with_name("mqtt_devices.go"), folder)
-    if not (folder / "go.sum").exists():
-        (folder / "go.mod").write_text("module devices\n\ngo 1.27\n")
-        run_tool(["go", "-C", str(folder), "get", PAHO_GO])
-    run_tool(["go", "-C", str(folder), "build", "-buildvcs=false", "-o", "devices"])
-    return folder / "devices"
-
-
-def beside_mosquitto(outer: ProcessCluster, quick: bool) -> Figures:
-    """The same Go client runs against both in turn. The ratio is the median of the rounds'."""
-    program, port = str(go_client()), free_port()
-
-    def rate(at: int) -> float:
-        arguments = (at, at, PUBLISHERS, 1 if quick else ROUND_S)
-        figures = json.loads(run_tool([program, *map(str, arguments)]))
-        assert not figures["missing"], figures
-        return figures["messages_per_s"]
-
-    with one_broker(outer, "mqtt") as (own, address, _), mosquitto.running(own.directory, port):
-        rounds = [(rate(address.port), rate(port)) for _ in range(1 if quick else ROUNDS)]
-    return {
-        "messages_per_s": median(ours for ours, _ in rounds),
-        "mosquitto_per_s": median(theirs for _, theirs in rounds),
-        "of_mosquitto": round(median(ours / theirs for ours, theirs in rounds), 2),
-    }

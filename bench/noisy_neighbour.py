@@ -6,7 +6,7 @@ import asyncio
 import statistics
 from typing import Final
 
-from bench.children import collect_figures
+from bench.children import read_figures
 from bench.magnetar_rows import in_loop, next_number, start_load
 from bench.percentiles import Figures
 from magnetar import Client
@@ -51,7 +51,7 @@ def noisy_neighbour(cluster: ProcessCluster, quick: bool) -> Figures:
 
     def p99_ms() -> float:
         producer = start_load(cluster, "quiet", *paced(quiet, RATE, 3 if quick else SECONDS))
-        return collect_figures(producer, None, 0)["p99_ms"]
+        return read_figures(producer)["p99_ms"]
 
     alone, beside, noisy_per_s = [], [], []
     for _ in range(1 if quick else PAIRS):

@@ -22,7 +22,7 @@ from bench.children import read_figures
 from bench.load import Paced
 from bench.magnetar_rows import in_loop, start_load
 from bench.percentiles import Figures, latencies_ms
-from bench.profile import peak_mb, processor_s
+from bench.usage import peak_mb, processor_s
 from bookie.limits import BookieLimits
 from magnetar import Client
 from server.local.process_cluster import ProcessCluster

@@ -1,23 +1,15 @@
-"""Benchmarks of global order, and of adding consumers to a key_shared subscription."""
+"""A benchmark of adding consumers to a key_shared subscription."""
 
 from __future__ import annotations
 
 import asyncio
-import statistics
 import time
 from typing import Final
 
-from bench.load import MESSAGES_PER_CALL, AnyProducer
 from bench.magnetar_rows import in_loop, new_topic
 from bench.percentiles import Figures
 from magnetar import Client, Consumer, ConsumerType, InitialPosition
 from server.local.process_cluster import ProcessCluster
-
-PRODUCERS: Final = 4
-INTERLEAVED: Final = 3
-ORDERED_MESSAGES: Final = 400_000
-ORDERED_BYTES: Final = 1_024
-QUICK_SHARE: Final = 10
 
 KEYS: Final = 60
 WORK_S: Final = 0.01
@@ -29,55 +21,6 @@ WINDOW_S: Final = 0.5
 FASTER: Final = 2.0
 """The speed-up to wait for. Four workers can reach 4."""
 KEYED_BACKLOG: Final = 4_000
-
-
-async def _together_per_s(url: str, topic: str, count: int) -> float:
-    """Return the total rate of several producers that together publish `count` messages."""
-    chunk = [b"x" * ORDERED_BYTES] * MESSAGES_PER_CALL
-    calls = count // PRODUCERS // MESSAGES_PER_CALL
-    async with Client(url) as client:
-        producers = [await client.create_producer(topic) for _ in range(PRODUCERS)]
-
-        async def publish(producer: AnyProducer) -> None:
-            for _ in range(calls):
-                await producer.send_many(chunk)
-            await producer.flush()
-
-        began_s = time.perf_counter()
-        async with asyncio.TaskGroup() as publishing:
-            for producer in producers:
-                publishing.create_task(publish(producer))
-        elapsed_s = time.perf_counter() - began_s
-    return calls * MESSAGES_PER_CALL * PRODUCERS / elapsed_s
-
-
-async def _ordered(url: str) -> str:
-    topic = new_topic()
-    async with Client(url) as client:
-        await client.admin.policies.set({"global_order": True}, topic=topic)
-    return topic
-
-
-async def _partitioned(url: str) -> str:
-    topic = new_topic()
-    async with Client(url) as client:
-        await client.admin.topics.create(topic, partitions=PRODUCERS)
-    return topic
-
-
-def global_order(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Compare four producers on a `global_order` topic and on a topic of four partitions."""
-    url, count = cluster.service_url, ORDERED_MESSAGES // (QUICK_SHARE if quick else 1)
-    ordered, apart = [], []
-    for _ in range(1 if quick else INTERLEAVED):
-        ordered.append(in_loop(_together_per_s(url, asyncio.run(_ordered(url)), count)))
-        apart.append(in_loop(_together_per_s(url, asyncio.run(_partitioned(url)), count)))
-    ordered_per_s, apart_per_s = statistics.median(ordered), statistics.median(apart)
-    return {
-        "ordered_per_s": round(ordered_per_s),
-        "partitions_per_s": round(apart_per_s),
-        "ordered_ratio": round(ordered_per_s / apart_per_s, 3),
-    }
 
 
 class _Workers:

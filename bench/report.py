@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import platform
+from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from importlib.metadata import PackageNotFoundError, version
@@ -12,28 +13,53 @@ from pathlib import Path
 from typing import Any
 
 from bench.percentiles import Figures, medians
-from bench.rows import Row, Target
 from magnetar import __version__
+from server.local.process_cluster import ProcessCluster
 
 PACKAGES = ("grpcio", "protobuf", "uvloop", "rocksdict", "crc32c", "kazoo")
 
 
 @dataclass(frozen=True, slots=True)
+class Target:
+    """Bounds for a figure."""
+
+    figure: str
+    minimum: float | None = None
+    maximum: float | None = None
+
+    def met(self, value: float) -> bool:
+        if self.minimum is not None and value < self.minimum:
+            return False
+        return self.maximum is None or value <= self.maximum
+
+    @property
+    def bound(self) -> str:
+        return f"≤ {self.maximum:,.10g}" if self.minimum is None else f"≥ {self.minimum:,.10g}"
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One benchmark, shown as a row of the report."""
+
+    name: str
+    title: str
+    measure: Callable[[ProcessCluster, bool], Figures] | None
+    """Runs it on the shared cluster, and with fewer messages if the second argument is true."""
+    targets: tuple[Target, ...]
+    runs: int | None = None
+    """The maximum number of runs, for benchmarks that take long or repeat internally."""
+
+
+@dataclass(frozen=True, slots=True)
 class Measured:
-    """The runs of one benchmark. `baseline` is empty if the benchmark has no baseline."""
+    """The runs of one benchmark."""
 
     row: Row
     magnetar: tuple[Figures, ...]
-    baseline: tuple[Figures, ...] = ()
     failure: str = ""
 
     def value(self, target: Target) -> float | None:
-        """Return the value to compare with the target: a median, or a ratio of medians."""
-        ours = medians(self.magnetar).get(target.figure)
-        if not target.ratio or ours is None:
-            return ours
-        theirs = medians(self.baseline).get(target.figure)
-        return round(ours / theirs, 2) if theirs else None
+        return medians(self.magnetar).get(target.figure)
 
     def verdict(self, target: Target) -> str:
         value = self.value(target)
@@ -75,11 +101,8 @@ def as_json(measured: list[Measured], about: dict[str, Any], more: dict[str, Any
                 }
                 for target in one.row.targets
             ],
-            "call": one.row.call if one.row.load is not None else "send",
             "magnetar": medians(one.magnetar),
-            "baseline": medians(one.baseline),
             "magnetar_runs": list(one.magnetar),
-            "baseline_runs": list(one.baseline),
             "failure": one.failure,
         }
         for one in measured
@@ -99,21 +122,15 @@ def as_markdown(measured: list[Measured], about: dict[str, Any]) -> str:
     for one in measured:
         for target in one.row.targets:
             value = one.value(target)
-            shown = "–" if value is None else f"{value:,.10g}{' ×' if target.ratio else ''}"
+            shown = "–" if value is None else f"{value:,.10g}"
             lines.append(
                 f"| {one.row.title} | {target.figure} | {shown} | {target.bound} |"
                 f" {one.verdict(target)} |"
             )
-    lines += [
-        "",
-        "Medians of all figures:",
-        "",
-        "| benchmark | Magnetar | baseline |",
-        "|---|---|---|",
-    ]
+    lines += ["", "Medians of all figures:", "", "| benchmark | figures |", "|---|---|"]
     for one in measured:
         ours = one.failure or _figures(medians(one.magnetar))
-        lines.append(f"| {one.row.title} | {ours} | {_figures(medians(one.baseline))} |")
+        lines.append(f"| {one.row.title} | {ours} |")
     lines.append("")
     for name, entry in about.items():
         if isinstance(entry, dict):

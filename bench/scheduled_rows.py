@@ -1,4 +1,4 @@
-"""Benchmarks of ten million delayed messages, and of a million overdue ones."""
+"""A benchmark of ten million delayed messages."""
 
 from __future__ import annotations
 
@@ -19,13 +19,11 @@ from server.local.processes import Child, start
 COUNT: Final = 10_000_000
 SPAN_S: Final = 1_800.0
 BURST: Final = 10_000
-OVERDUE: Final = 1_000_000
 QUICK_SHARE: Final = 100
 FILL_PER_S: Final = 30_000
 """A low estimate of the scheduling rate, which sets how far ahead the first message is due."""
 LIMIT_S: Final = 7_200.0
 POLL_S: Final = 1.0
-STOPPED_S: Final = 3.0
 
 
 def child(cluster: ProcessCluster, role: str, topic: str, **options: int) -> Child:
@@ -103,29 +101,4 @@ def scheduled(cluster: ProcessCluster, quick: bool) -> Figures:
         "scheduled_per_s": filled["scheduled_per_s"],
         "owner_mb": owner.mb,
         "fill_ahead_s": round((start_ms - filled["ended_ms"]) / 1000, 1),
-    }
-
-
-def overdue(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Measure the delivery rate of messages that became due while no broker was running."""
-    count, topic = OVERDUE // (10 if quick else 1), new_topic()
-    asyncio.run(_subscribe(cluster.service_url, topic))
-    start_ms = time.time_ns() // 1_000_000 + 5_000 + count * 1000 // FILL_PER_S
-    filler = child(cluster, "fill", topic, count=count, start_ms=start_ms, span_ms=1_000)
-    filled = finished(filler, lambda: None)
-    for name in cluster.broker_names:
-        cluster.kill(name)
-    time.sleep(max(0.0, (start_ms - filled["ended_ms"]) / 1000) + 1.0 + STOPPED_S)
-    for name in cluster.broker_names:
-        cluster.restart(name)
-    taker = child(cluster, "take", topic, count=count)
-    taker.wait_until_ready("ready")
-    owner = _Peak(cluster.children[asyncio.run(cluster.owner_of(topic))].pid)
-    taken = finished(taker, owner.poll)
-    return {
-        "overdue_per_s": taken["taken_per_s"],
-        "early": taken["early"],
-        "repeated": taken["repeated"],
-        "missing": taken["missing"],
-        "owner_mb": owner.mb,
     }

@@ -1,4 +1,4 @@
-"""Replication between two clusters of three bookies each, over a link of 50 ms."""
+"""An outage of the link of 50 ms between two clusters that replicate a topic."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
-from bench.children import collect_figures
+from bench.children import read_figures
 from bench.magnetar_rows import resident_mb, start_load
 from bench.percentiles import Figures
 from magnetar.admin.topic_values import ReplicationStats
@@ -67,7 +67,7 @@ class _Sites:
         producer = start_load(
             self.east, "producer", "saturate", self.east.service_url, TOPIC, "--count", str(count)
         )
-        return collect_figures(producer, None, count)["messages_per_s"]
+        return read_figures(producer)["messages_per_s"]
 
     def pace(self, rate: int, seconds: int) -> Child:
         return start_load(
@@ -97,22 +97,6 @@ def _sites(outer: ProcessCluster) -> Iterator[_Sites]:
         yield _Sites(stack, Path(folder))
 
 
-def replication(cluster: ProcessCluster, quick: bool) -> Figures:
-    """Store messages in the east, then measure how fast they are replicated."""
-    count = MESSAGES // (10 if quick else 1)
-    with _sites(cluster) as sites:
-        alone_per_s, began_s = sites.saturate(count), time.monotonic()
-        sites.replicate()
-        crossed = sites.when_backlog_is_at_most(0).outgoing.messages
-        crossed_per_s = count / (time.monotonic() - began_s)
-    return {
-        "replication_ratio": round(crossed_per_s / alone_per_s, 2),
-        "alone_per_s": alone_per_s,
-        "crossed_per_s": round(crossed_per_s),
-        "crossed": crossed,
-    }
-
-
 def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
     """Freeze the link and resume it, while the east keeps publishing at a fixed rate."""
     shrink = 10 if quick else 1
@@ -123,14 +107,14 @@ def site_outage(cluster: ProcessCluster, quick: bool) -> Figures:
         sites.saturate(count)
         sites.when_backlog_is_at_most(0)
         rate = round(LOAD_SHARE * count / (time.monotonic() - began_s))
-        connected = collect_figures(sites.pace(rate, outage_s // 6), None, 0)
+        connected = read_figures(sites.pace(rate, outage_s // 6))
 
         sites.signal_links(signal.SIGSTOP)
         producer, memory_mb = sites.pace(rate, outage_s), []
         for _ in range(outage_s):
             memory_mb.append(resident_mb(sites.east.children["broker-1"].pid))
             time.sleep(1)
-        cut_off = collect_figures(producer, None, 0)
+        cut_off = read_figures(producer)
 
         before, began_s = sites.when_backlog_is_at_most(sys.maxsize), time.monotonic()
         sites.signal_links(signal.SIGCONT)

@@ -15,7 +15,7 @@ from typing import Any, Final
 from bench.limited.control_groups import ControlGroups
 from bench.peers.servers import start_zookeeper
 from bench.percentiles import Figures
-from bench.profile import processor_s
+from bench.usage import processor_s
 from server.local.commands import READY, ROOT
 from server.local.process_cluster import ProcessCluster
 

@@ -10,5 +10,5 @@ Modules, in reading order:
 - `bottleneck`: finds what limits a run
 - `servers`: starts each system on loopback, and creates its topics
 - `report`: the results as JSON and as tables
-- `queues`: a program of its own, which compares a standalone with one node of RabbitMQ
+- `jobs`: a program of its own, which compares a worker with Celery
 """

@@ -20,7 +20,7 @@ from bench.peers.counters import Counter, Phase, State, open_counters, read_late
 from bench.peers.servers import System
 from bench.peers.workloads import KEYS, Workload
 from bench.percentiles import Figures
-from bench.profile import processor_s
+from bench.usage import processor_s
 from server.local.commands import tree_environment
 from server.local.processes import Child, ProcessFailed, start
 

@@ -8,13 +8,11 @@ from pathlib import Path
 import pytest
 
 from bench.percentiles import latencies_ms, medians
-from bench.profile import hottest
-from bench.report import Measured, as_json, as_markdown, write
-from bench.rows import ROWS, Kind, Row, Target
+from bench.report import Measured, Row, Target, as_json, as_markdown, write
 
 ROW = Row(
-    "row", "a row", Kind.COMPARED,
-    (Target("through_per_s", minimum=0.6, ratio=True), Target("p99_ms", maximum=5)),
+    "row", "a row", None,
+    (Target("through_per_s", minimum=60), Target("p99_ms", maximum=5)),
 )  # fmt: skip
 
 
@@ -35,31 +33,20 @@ def test_percentiles_of_nothing_are_refused() -> None:
         latencies_ms([])
 
 
-def test_a_ratio_is_taken_of_the_medians() -> None:
-    measured = Measured(
-        ROW,
-        magnetar=({"through_per_s": 50.0}, {"through_per_s": 70.0}, {"through_per_s": 60.0}),
-        baseline=({"through_per_s": 90.0}, {"through_per_s": 100.0}, {"through_per_s": 200.0}),
-    )
-
-    assert measured.value(ROW.targets[0]) == 0.6
-    assert measured.verdict(ROW.targets[0]) == "yes"
-
-
 def test_a_missing_figure_is_not_called_met() -> None:
-    measured = Measured(ROW, magnetar=({"through_per_s": 50.0},), failure="failed: why")
+    measured = Measured(ROW, magnetar=(), failure="failed: why")
 
     assert [measured.verdict(target) for target in ROW.targets] == ["not measured"] * 2
     assert "failed: why" in as_markdown([measured], {})
 
 
 def test_the_report_names_every_target_and_can_be_read_by_programs() -> None:
-    measured = Measured(ROW, ({"through_per_s": 50.0, "p99_ms": 7.0},), ({"through_per_s": 100.0},))
+    measured = Measured(ROW, ({"through_per_s": 50.0, "p99_ms": 7.0},))
 
     text = as_markdown([measured], {"cores": 2})
     parsed = json.loads(as_json([measured], {"cores": 2}, {}))
 
-    assert "| a row | through_per_s | 0.5 × | ≥ 0.6 × baseline | no |" in text
+    assert "| a row | through_per_s | 50 | ≥ 60 | no |" in text
     assert "| a row | p99_ms | 7 | ≤ 5 | no |" in text
     assert [target["met"] for target in parsed["rows"][0]["targets"]] == ["no", "no"]
 
@@ -72,14 +59,3 @@ def test_only_the_raw_data_is_written(tmp_path: Path) -> None:
 
 def test_large_figures_are_shown_without_an_exponent() -> None:
     assert "rate 1,500,680" in as_markdown([Measured(ROW, ({"rate": 1_500_680},))], {})
-
-
-def test_a_quick_run_keeps_what_is_measured() -> None:
-    for row in ROWS:
-        quicker = row.quicker()
-
-        assert (quicker.name, quicker.targets, quicker.call) == (row.name, row.targets, row.call)
-
-
-def test_the_hottest_functions_are_those_at_the_end_of_the_stacks() -> None:
-    assert hottest("main;f;g 3\nmain;g 1\nmain 1\n")[0] == " 80.0%  g"

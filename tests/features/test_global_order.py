@@ -1,7 +1,7 @@
 """Several producers, one order, the same for everybody, also when the owner is killed.
 
 The policy `global_order` promises it: such a topic has one log, also where topics get partitions
-by their first use. What it costs beside partitions is measured by `make bench`.
+by their first use.
 """
 
 from __future__ import annotations

@@ -21,11 +21,13 @@ def install() -> None:
 
 
 @contextmanager
-def running(folder: Path, port: int, *more_settings: str) -> Iterator[None]:
+def running(folder: Path, port: int, *more_settings: str) -> Iterator[int]:
+    """Run the server, and yield its process id."""
     install()
     path = folder / "mosquitto.conf"
     path.write_text("\n".join([f"listener {port} {LOOPBACK}", *SETTINGS, *more_settings, ""]))
     command = [str(INSTALLED / "sbin" / "mosquitto"), "-c", str(path)]
     with ExitStack() as stack:
-        wait_for_port(start_server(stack, folder / "mosquitto.log", command), port)
-        yield
+        child = start_server(stack, folder / "mosquitto.log", command)
+        wait_for_port(child, port)
+        yield child.pid

@@ -3,22 +3,35 @@
 from __future__ import annotations
 
 import json
+import shutil
 import sys
 import tarfile
 from pathlib import Path
 from typing import Final
 
-from bench.mqtt_rows import PAHO_GO, go_client
 from bench.peers.servers import mosquitto, run_tool
 from server.local.commands import ROOT
 from tests.interop.go_suite.suite import compile_tests
 
+PAHO_GO: Final = "github.com/eclipse/paho.mqtt.golang@v1.5.2"
 BUILT: Final = ROOT / "build" / "interop" / "mqtt"
 PAHO_TESTS: Final = BUILT / "paho.test"
 GO_SOURCE: Final = BUILT / "paho-go"
 """A link to the module in Go's cache."""
 GMQTT: Final = BUILT / "gmqtt-0.8.0"
 MOSQUITTO_TOOLS: Final = mosquitto.INSTALLED / "bin"
+
+
+def go_client() -> Path:
+    """Build `mqtt_devices.go`. The first time, this needs the network."""
+    folder = BUILT / "devices"
+    folder.mkdir(parents=True, exist_ok=True)
+    shutil.copy(Path(__file__).with_name("mqtt_devices.go"), folder)
+    if not (folder / "go.sum").exists():
+        (folder / "go.mod").write_text("module devices\n\ngo 1.27\n")
+        run_tool(["go", "-C", str(folder), "get", PAHO_GO])
+    run_tool(["go", "-C", str(folder), "build", "-buildvcs=false", "-o", "devices"])
+    return folder / "devices"
 
 
 def download_all() -> None:

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from bench.mqtt_rows import go_client
 from bench.peers.servers import run_tool
-from tests.interop.mqtt_clients.programs import BUILT, MOSQUITTO_TOOLS
+from tests.interop.mqtt_clients.programs import BUILT, MOSQUITTO_TOOLS, go_client
 from tests.interop.rabbitmq_clients.scenarios import complete
 
 

@@ -31,6 +31,10 @@ def client_jars() -> str:
 def download_all() -> None:
     """Download what is missing. This needs the network."""
     client_jars()
+    download_python_client()
+
+
+def download_python_client() -> None:
     if not (PYTHON_PACKAGES / "complete").exists():
         pip = [sys.executable, "-m", "pip", "--quiet", "install", "--upgrade"]
         run_tool([*pip, f"--target={PYTHON_PACKAGES}", "rocketmq-python-client==5.1.2"])
