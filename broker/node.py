@@ -287,11 +287,13 @@ class BrokerNode:
         administration, resume_deletion = administration_of(
             self.broker, self._store, self._clock, self._peers, self._defaults, self._peer_links
         )
+        advertised = [self.address, self.tls_address or self.address]
         self.gateway = Gateway(
             self.broker,
             cluster.cluster_id,
             partial(self._forwarder.new_client, SYSTEM),
             self._connections_for_callers(own_address),
+            self._grpc.create_service(self.broker, cluster.cluster_id, own_address, advertised),
         )
         handler_context = HandlerContext(
             cluster.cluster_id, self.broker, administration, self._handlers, self.gateway

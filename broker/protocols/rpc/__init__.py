@@ -7,6 +7,7 @@ Modules, in reading order:
 - `lookup_service`: finds the owners of one topic or of many
 - `producer_stream`, `consumer_stream`, `replication_stream`: the bidirectional streams
 - `multiplex_call`: serves many streams and pull requests in one call
+- `direct_calls`: the calls of this broker's own gateway, which need no gRPC
 - `waiting_frames`, `unsent_deliveries`: keep the streams within the memory budget
 - `topic_watch_stream`: notifies clients when topics are created or deleted
 - `pull_service`: serves consumers that pull messages

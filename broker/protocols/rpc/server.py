@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import grpc
@@ -10,6 +11,7 @@ from broker.protocols.grpc_tls import server_credentials
 from broker.protocols.handler import HandlerContext, HandlerCounters
 from broker.protocols.rpc.administration.service import AdminService
 from broker.protocols.rpc.cluster_check import ClusterCheck
+from broker.protocols.rpc.direct_calls import DirectCalls
 from broker.protocols.rpc.messaging_service import messaging_handlers
 from broker.protocols.rpc.peer_channels import OpenChannel
 from broker.protocols.rpc.plain_clients import PlainClientLog
@@ -17,6 +19,7 @@ from broker.protocols.rpc.queue_links import link_handlers
 from broker.protocols.rpc.request_ids import WithRequestIds
 from broker.protocols.rpc.service import BrokerService
 from broker.protocols.rpc.standard_services import add_standard_services
+from broker.service.broker import Broker
 from broker.settings import BrokerSettings
 from magnetar.runtime.network import Address
 from magnetar.wire.options import SERVER_OPTIONS
@@ -44,6 +47,7 @@ class GrpcHandler:
         self._server: grpc.aio.Server | None = None
         self._service: BrokerService | None = None
         self._admin: AdminService | None = None
+        self._direct: DirectCalls | None = None
 
     @property
     def counters(self) -> HandlerCounters:
@@ -81,11 +85,19 @@ class GrpcHandler:
             raise cannot_listen(address, option) from error
         return Address(address.host, port)
 
+    def create_service(
+        self, broker: Broker, cluster_id: str, local: Address, advertised: Collection[Address]
+    ) -> DirectCalls:
+        """Create the service for `serve`, and return the way by which the gateway calls it."""
+        self._service = BrokerService(
+            broker, cluster_id, self._settings.limits.relays, self._open_channel
+        )
+        self._direct = DirectCalls(self._service, local, advertised, has_tls=self._tls is not None)
+        return self._direct
+
     async def serve(self, context: HandlerContext) -> None:
         assert self._server is not None, "not open"
-        self._service = BrokerService(
-            context.broker, context.cluster_id, self._settings.limits.relays, self._open_channel
-        )
+        assert self._service is not None, "no service"
         self._admin = AdminService(context.administration, context.broker)
         self._server.add_generic_rpc_handlers([ClusterCheck(context.cluster_id)])
         self._server.add_generic_rpc_handlers(
@@ -107,3 +119,5 @@ class GrpcHandler:
             self._service.stop()
         if self._server is not None:
             await self._server.stop(grace_s)
+        if self._direct is not None:
+            await self._direct.close()

@@ -104,7 +104,8 @@ class BrokerService:
         self.relay = Relay(relays, broker.access, open_channel)
         self._connections = StreamConnections(broker)
         self._lookups = LookupService(broker, cluster_id)
-        self._pulls = PullService(broker, self.relay, self._connections)
+        pulls = PullService(broker, self.relay, self._connections)
+        self.pull_methods = {"Receive": pulls.receive, "Settle": pulls.settle}
         self._renewals = RenewalService(broker, open_channel, self._connections)
         self._redrives = RedriveService(broker, self.relay, self._renewals)
         producer_stream = partial(ProducerStream, reservations=Reservations())
@@ -122,10 +123,12 @@ class BrokerService:
             "LookupTopics": grpc.unary_stream_rpc_method_handler(self._lookups.lookup_topics),
             "Produce": grpc.stream_stream_rpc_method_handler(self._produce),
             "Consume": grpc.stream_stream_rpc_method_handler(self._consume),
-            "Multiplex": grpc.stream_stream_rpc_method_handler(self._multiplex),
+            "Multiplex": grpc.stream_stream_rpc_method_handler(self.multiplex),
             "Replicate": grpc.stream_stream_rpc_method_handler(self._replicate),
-            "Receive": grpc.unary_unary_rpc_method_handler(self._pulls.receive),
-            "Settle": grpc.unary_unary_rpc_method_handler(self._pulls.settle),
+            **{
+                name: grpc.unary_unary_rpc_method_handler(method)
+                for name, method in self.pull_methods.items()
+            },
             "Redrive": grpc.unary_stream_rpc_method_handler(self._redrives.redrive),
             "WatchTopics": grpc.unary_stream_rpc_method_handler(self._watch_topics),
             "RenewCredentials": grpc.unary_unary_rpc_method_handler(self._renewals.renew),
@@ -165,13 +168,13 @@ class BrokerService:
     async def _consume(self, frames: AsyncIterator[bytes], context: Context) -> None:
         await self._serve_stream(_CONSUME, frames, context)
 
-    async def _multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
+    async def multiplex(self, frames: AsyncIterator[bytes], context: Context) -> None:
+        """Serve a Multiplex call."""
         handlers = {
             "Produce": self._produce,
             "Consume": self._consume,
             "Replicate": self._replicate,
-            "Receive": as_stream(self._pulls.receive),
-            "Settle": as_stream(self._pulls.settle),
+            **{name: as_stream(method) for name, method in self.pull_methods.items()},
         }
         call = MultiplexCall(handlers, context, self._broker.clock, self._broker.random)
         self._multiplex_calls.add(call)

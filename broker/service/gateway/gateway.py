@@ -35,6 +35,7 @@ from magnetar.concurrency.waiters import Waiters
 from magnetar.dead_letter import short_reason
 from magnetar.errors import ConnectionFailed, InvalidArgument, NotOwner, OperationTimeout
 from magnetar.links.connection import Connections
+from magnetar.links.own_broker import OwnBroker
 from magnetar.message_id import MessageId
 from magnetar.receiving.pull_log import Settlement
 from magnetar.topic import TopicName
@@ -47,7 +48,7 @@ class Gateway:
     """Limits, times out and authorizes requests for topics that any broker may own.
 
     `new_client` returns a client with the broker's own permissions. `connections` acts on behalf of
-    the current task's principal.
+    the current task's principal. Both reach this broker's topics through `own_broker`.
     """
 
     def __init__(
@@ -56,10 +57,19 @@ class Gateway:
         cluster_id: str,
         new_client: Callable[[], Client],
         connections: Connections,
+        own_broker: OwnBroker,
     ) -> None:
+        def new_direct_client() -> Client:
+            client = new_client()
+            client._connections.own_broker = own_broker
+            return client
+
+        connections.own_broker = own_broker
         self.broker = broker
         self.limits = broker.settings.gateway
-        self.producers = Producers(new_client, broker.clock, self.limits, broker.memory.gateway)
+        self.producers = Producers(
+            new_direct_client, broker.clock, self.limits, broker.memory.gateway
+        )
         self.json_check = JsonCheck(broker.schemas, broker.clock)
         self.consumers = Consumers(connections, cluster_id, self.limits.max_consumers)
         self._requests: set[GatewayRequest] = set()

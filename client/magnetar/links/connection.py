@@ -48,6 +48,7 @@ from magnetar.links.credential_retries import CredentialRetries, header_of
 from magnetar.links.known_brokers import KnownBrokers
 from magnetar.links.lookup_calls import LookupCalls, Route
 from magnetar.links.multiplexing import Lane, MultiplexedCalls, MultiplexedStream
+from magnetar.links.own_broker import OwnBroker
 from magnetar.links.relayed_owners import MAX_REMEMBERED, RelayedOwners
 from magnetar.links.renewals import Presented, Renewals
 from magnetar.links.reply_timeout import ReplyTimeout
@@ -233,6 +234,8 @@ class Connections:
         self.clock = clock
         self.random = random
         self.default_namespace = DefaultNamespace()
+        self.own_broker: OwnBroker | None = None
+        """The broker in whose process this client runs. Only lookups reach it through gRPC."""
         self._channels = Channels(url, settings.tls)
         self.sites = Sites(url, settings.site_switch_s, settings.site_provider, clock)
         self.brokers = KnownBrokers(
@@ -503,6 +506,23 @@ class Connections:
     def _refused_since(self, queued_s: float) -> str:
         """Return a broker that refused a connection while a lookup waited for its permit, or ""."""
         return self._refused_address if queued_s < self._refused_until_s else ""
+
+    def own_broker_at(self, address: str) -> OwnBroker | None:
+        """Return `own_broker` if the address leads to it."""
+        own = self.own_broker
+        return own if own is not None and address in own.addresses and not self._closed else None
+
+    async def call_own_broker(
+        self, own: OwnBroker, owner: Owner, method: str, request: Open, timeout_s: float
+    ) -> bytes:
+        """Like `call_owner`, for an owner in this process."""
+        _check_size(frame := request(not owner.may_multiplex))
+        header = await header_of(self.settings.authentication)
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await own.call(method, frame, (("authorization", header),))
+        except TimeoutError as error:
+            raise self._timeout_error(owner.address) from error
 
     async def call_owner(
         self,
@@ -971,15 +991,17 @@ class Connections:
         def begin(**more: Any) -> Any:
             return channel.stream_stream(MULTIPLEX)(**more)
 
+        own = self.own_broker_at(address)
+
         def start_call() -> Stream:
-            call = self._start_call(
-                channel, address, begin, self._metadata(address, MULTIPLEX, header)
-            )
-            return Stream(call, address, channel)
+            metadata = self._metadata(address, MULTIPLEX, header)
+            if own is not None:
+                return Stream(own.start_multiplex(metadata), address, channel)
+            return Stream(self._start_call(channel, address, begin, metadata), address, channel)
 
         if lane is None:
             # Replicate streams pace themselves.
-            lane = Lane(address, is_paced=method != REPLICATE and self._is_paced)
+            lane = Lane(address, is_paced=method != REPLICATE and self._is_paced and own is None)
         stream = self._multiplexed.open(lane, presented, start_call, opening, frame)
         if method in (PRODUCE, CONSUME, REPLICATE):
             self._renewals.follow(address, stream.substream, presented)

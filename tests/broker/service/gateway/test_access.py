@@ -1,4 +1,4 @@
-"""The gateway applies each caller's own permissions."""
+"""The gateway applies each caller's own permissions, whether or not its broker is the owner."""
 
 from __future__ import annotations
 
@@ -18,6 +18,11 @@ from tests.support.waiting import eventually
 pytestmark = pytest.mark.extended
 
 
+@pytest.fixture(params=["near", "far"])
+def caller(two, request):
+    return getattr(two, request.param)
+
+
 @pytest.fixture
 async def two(monkeypatch):
     monkeypatch.setenv("CLUSTER_KEY", SECRET)
@@ -31,9 +36,9 @@ async def two(monkeypatch):
         yield made
 
 
-async def test_a_role_does_not_get_the_rights_of_earlier_callers(two):
+async def test_a_role_does_not_get_the_rights_of_earlier_callers(two, caller):
     app, reader, nobody = (
-        two.far.acting_as(one, TOPIC) for one in (bearer("app"), bearer("reader"), "")
+        caller.acting_as(one, TOPIC) for one in (bearer("app"), bearer("reader"), "")
     )
     await app.publish(b"job")
     got = await reader.receive()
@@ -53,7 +58,7 @@ async def test_a_role_does_not_get_the_rights_of_earlier_callers(two):
         await two.admin.topics.stats("secret")
 
 
-async def test_the_owner_sees_the_role_of_each_request(two, monkeypatch):
+async def test_the_owner_sees_the_role_of_each_request(two, caller, monkeypatch):
     await two.admin.permissions.grant("second", ["consume"], topic=TOPIC)
     control, seen = two.near.node.broker.access, []
     check = control.check
@@ -66,13 +71,13 @@ async def test_the_owner_sees_the_role_of_each_request(two, monkeypatch):
     monkeypatch.setattr(control, "check", record)
     for role in ("reader", "second", "reader"):
         seen.clear()
-        await two.far.acting_as(bearer(role), TOPIC).receive(wait_ms=0)
+        await caller.acting_as(bearer(role), TOPIC).receive(wait_ms=0)
         assert (role, False) in seen
         assert not any(is_broker for _, is_broker in seen)
 
 
-async def test_a_long_poll_ends_with_its_grant(two):
-    poll = asyncio.create_task(two.far.acting_as(bearer("reader"), TOPIC).receive(wait_ms=60_000))
+async def test_a_long_poll_ends_with_its_grant(two, caller):
+    poll = asyncio.create_task(caller.acting_as(bearer("reader"), TOPIC).receive(wait_ms=60_000))
     await eventually(lambda: waiting_pulls(two.near))
 
     await two.admin.permissions.revoke("reader", topic=TOPIC)
@@ -80,20 +85,20 @@ async def test_a_long_poll_ends_with_its_grant(two):
     await refused(poll, "PERMISSION_DENIED")
 
 
-async def test_a_long_poll_ends_with_its_token(two):
+async def test_a_long_poll_ends_with_its_token(two, caller):
     token = KEY.sign({"sub": "reader", "exp": int(time.time()) + 2})
 
-    poll = two.far.acting_as(f"Bearer {token}", TOPIC).receive(wait_ms=60_000)
+    poll = caller.acting_as(f"Bearer {token}", TOPIC).receive(wait_ms=60_000)
 
     await refused(poll, "UNAUTHENTICATED", "expired")
 
 
-async def test_an_acl_to_write_does_not_create_a_topic(two):
+async def test_an_acl_to_write_does_not_create_a_topic(two, caller):
     new = "persistent://public/default/new"
     await two.admin.acls.create("public/default", [Acl("User:svc", "write", "topic", "*")])
-    await until_allowed(two.far.node, "svc", PRODUCE, new)
-    await two.far.acting_as(bearer("svc"), TOPIC).publish(b"job")
+    await until_allowed(caller.node, "svc", PRODUCE, new)
+    await caller.acting_as(bearer("svc"), TOPIC).publish(b"job")
 
-    await refused(two.far.acting_as(bearer("svc"), new).publish(b""), "PERMISSION_DENIED", "create")
+    await refused(caller.acting_as(bearer("svc"), new).publish(b""), "PERMISSION_DENIED", "create")
     with pytest.raises(TopicNotFound):
         await two.admin.topics.stats(new)

@@ -97,10 +97,11 @@ async def test_a_cached_consumer_finds_new_partitions(monkeypatch):
         assert ([one.payload for one in got], await two.backlog()) == ([b"new"], 0)
 
 
-async def test_a_cancelled_long_poll_takes_no_message():
+@pytest.mark.parametrize("side", ["near", "far"])
+async def test_a_cancelled_long_poll_takes_no_message(side):
     async with pair() as two:
         await two.create()
-        poll = asyncio.create_task(two.far.receive(lease_ms=3_600_000, max_messages=1))
+        poll = asyncio.create_task(getattr(two, side).receive(lease_ms=3_600_000, max_messages=1))
         await eventually(lambda: waiting_pulls(two.near))
         poll.cancel()
         await eventually(lambda: not waiting_pulls(two.near))
