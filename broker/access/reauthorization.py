@@ -112,24 +112,29 @@ class Reauthorizer:
         """
         if principal.connection is None and (not self._access.on or principal.is_broker):
             return await work
-        task = asyncio.ensure_future(work)
+        task = asyncio.current_task()
+        assert task is not None
         reasons: list[MagnetarError] = []
 
-        def end(task: asyncio.Task[Result], reason: MagnetarError) -> None:
+        def end(task: asyncio.Task[Any], reason: MagnetarError) -> None:
             reasons.append(reason)
             task.cancel()
 
-        ending = Ending(partial(end, task))
-        self.add(principal, operation, resource, ending)
+        ending, cancelling = Ending(partial(end, task)), task.cancelling()
         try:
-            return await task
+            self.add(principal, operation, resource, ending)
+            if not reasons:
+                return await work
+            work.close()
         except asyncio.CancelledError:
-            if reasons:
-                raise reasons.pop() from None
-            raise
+            if not reasons or task.cancelling() > cancelling + 1:
+                raise
         finally:
             ending.close()
+            if reasons:
+                task.uncancel()
             del task  # the traceback of its error has this frame
+        raise reasons.pop()
 
     async def run(self) -> None:
         """Call `reauthorize` periodically until cancelled."""

@@ -363,20 +363,11 @@ class Broker:
             opening = with_group_order(opening, opened.policies)
         if use.error is not None:
             raise use.error
-        results: list[PullResult] = []
-
-        async def pull() -> None:
-            known = replace(opening, host=principal.host, client=principal.client)
-            results.append(await opened.pulls.receive(known, request))
-
+        known = replace(opening, host=principal.host, client=principal.client)
         resource = Resource.of(name, opening.subscription)
-        try:
-            await self._reauthorizer.during(principal, CONSUME, resource, pull())
-        except BaseException:
-            for result in results:  # the pull is a task of its own, and may have just completed
-                result.undelivered()
-            raise
-        return results[0]
+        return await self._reauthorizer.during(
+            principal, CONSUME, resource, opened.pulls.receive(known, request)
+        )
 
     async def settle(self, principal: Principal, topic: str, settlement: Settlement) -> None:
         """Acknowledge or release messages that `receive` returned, or extend their leases."""

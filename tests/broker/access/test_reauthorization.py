@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from types import SimpleNamespace
+
+import pytest
 
 from broker.access.reauthorization import BATCH_SIZE, Ending, Reauthorizer
 from broker.access.rules import Resource
-from broker.api.requests import Login, Principal
+from broker.api.requests import CredentialsEnded, Login, Principal
 from magnetar.errors import Unauthorized
 
 
@@ -58,6 +61,32 @@ async def test_a_session_ends_with_renewed_credentials_that_expire_earlier():
     await sessions.reauthorizer.reauthorize()
 
     assert session.closed
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_work_ends_with_its_credentials_unless_its_task_is_cancelled_too(depth, is_cancelled):
+    sessions, principal = Sessions(), Principal("peer", "role", 50)
+
+    async def work(levels: int) -> None:
+        inner = work(levels - 1) if levels > 1 else asyncio.Event().wait()
+        await sessions.reauthorizer.during(principal, "op", Resource(), inner)
+
+    async def caller() -> int:
+        with pytest.raises(CredentialsEnded, match="expired"):
+            await work(depth)
+        await asyncio.sleep(0)
+        return asyncio.current_task().cancelling()
+
+    task = asyncio.create_task(caller())
+    await asyncio.sleep(0)
+    sessions.now_ms = 50
+    await sessions.reauthorizer.reauthorize()
+    if is_cancelled:
+        task.cancel()
+    await asyncio.wait([task])
+
+    assert task.cancelled() if is_cancelled else task.result() == 0
 
 
 async def test_closed_sessions_do_not_pile_up():

@@ -203,7 +203,7 @@ async def test_a_long_poll_ends_before_its_deadline_or_with_a_message_of_any_par
         assert bodies(await polling) == [key.encode()]
 
 
-async def test_a_pull_that_is_cancelled_as_it_completes_leases_nothing(nodes, raw, monkeypatch):
+async def test_a_pull_that_is_cancelled_as_it_completes_returns_its_lease(nodes, raw, monkeypatch):
     broker = nodes[0].broker
     pulls = broker.registry.get(TOPIC).pulls
     principal = Principal("ipv4:127.0.0.1:1")
@@ -224,7 +224,8 @@ async def test_a_pull_that_is_cancelled_as_it_completes_leases_nothing(nodes, ra
     await asyncio.wait([call])
     broker.connections.remove(entry)
 
-    assert call.cancelled()
+    assert call.result().deliveries
+    call.result().undelivered()
     assert attempts(await raw.receive("t", "other", wait_ms=5_000)) == [1]
 
 
