@@ -1,6 +1,6 @@
 """Authenticates each call, reads its request, and writes its response.
 
-All methods are registered as streams, which look the same on the wire. A request is therefore not
+All requests are registered as streams, which look the same on the wire. A request is therefore not
 read before its caller is authenticated. Errors go into the response's status, as clients expect.
 """
 
@@ -33,6 +33,8 @@ MAX_CONTROL_BYTES: Final = 1 << 20
 CONCURRENT_READS: Final = 64
 """How many SendMessage requests are read at a time. Their size is known only afterwards."""
 SLOW_READ_S: Final = 1.0
+STREAMS: Final = ("ReceiveMessage", "Telemetry")
+"""The methods with several responses. gRPC sends that of any other together with its status."""
 UNSUPPORTED: Final = (
     "PullMessage",
     "UpdateOffset",
@@ -84,24 +86,29 @@ class Service:
             "Telemetry": self._serve_telemetry,
             **{name: unary(pb.Unread, partial(_refuse, name)) for name in UNSUPPORTED},
         }
-        streams: dict[str, Any] = {
-            name: grpc.stream_stream_rpc_method_handler(partial(self._call, method))
+        handlers: dict[str, Any] = {
+            name: grpc.stream_stream_rpc_method_handler(partial(self._stream, method))
+            if name in STREAMS
+            else grpc.stream_unary_rpc_method_handler(partial(self._call, method))
             for name, method in methods.items()
         }
-        return grpc.method_handlers_generic_handler(SERVICE, streams)
+        return grpc.method_handlers_generic_handler(SERVICE, handlers)
 
-    async def _call(self, method: Method, _requests: object, context: Any) -> None:
+    async def _stream(self, method: Method, requests: object, context: Any) -> None:
+        if last := await self._call(method, requests, context):
+            with suppress(_Gone):
+                await _write_frame(context, last)
+
+    async def _call(self, method: Method, _requests: object, context: Any) -> bytes:
         try:
             caller = self.telemetry.on_connection(await self._authenticate(context))
             self.renewals.seen(caller)
             response = await method(caller, context)
         except _Gone:
-            return
+            return b""
         except Exception as error:
             response = pb.StatusResponse(status=status_of(error))  # every response begins so
-        if response is not None:
-            with suppress(_Gone):
-                await _write(context, response)
+        return b"" if response is None else response.SerializeToString()
 
     async def _authenticate(self, context: Any) -> Caller:
         try:
@@ -187,7 +194,10 @@ async def _read[Request: Message](kind: type[Request], context: Any) -> Request 
 
 
 async def _write(context: Any, response: Message) -> None:
-    frame = response.SerializeToString()
+    await _write_frame(context, response.SerializeToString())
+
+
+async def _write_frame(context: Any, frame: bytes) -> None:
     try:
         await context.write(frame)
     except Exception:  # gRPC raises several undocumented types for a call that has ended
