@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from magnetar.errors import InvalidArgument
 
+MAX_UNPARSED_CHARACTERS: Final = 8 << 20
+"""The longest text that is counted in one step, which holds the GIL."""
 _STRING: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 _PART: Final = re.compile(rf'(?:[^"]{{1,1000}}+|{_STRING.pattern}){{1,1000}}+', re.DOTALL)
 """A match holds the GIL, so a long text is counted in parts that end between two strings."""
@@ -15,6 +17,10 @@ _PART: Final = re.compile(rf'(?:[^"]{{1,1000}}+|{_STRING.pattern}){{1,1000}}+', 
 
 def has_more_values(text: str, max_values: int) -> bool:
     """Return whether the lists and objects of a JSON text have more than this many values."""
+    if len(text) <= max_values or (
+        len(text) <= MAX_UNPARSED_CHARACTERS and sum(map(text.count, ",[{")) <= max_values
+    ):  # even with the characters inside strings, which are slow to find
+        return False
     count = 0
     for part in _PART.finditer(text):
         count += sum(map(_STRING.sub("", part[0]).count, ",[{"))

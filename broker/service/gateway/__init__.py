@@ -1,6 +1,7 @@
 """Publishes to and consumes from any topic, for clients that know only one broker.
 
     gRPC `Messaging`, HTTP, console ─▶ Gateway ─ Multiplex call ─▶ the topic's owner
+                                          └─ `OwnBroker` ───▶ this broker, if it is the owner
 
 The gateway keeps nothing that a client depends on. Leases and deduplication are at the topic's
 owner, so a client may send each request to another broker.
@@ -13,5 +14,6 @@ Modules, in reading order:
 - `json_check`: refuses JSON for a topic with a binary schema.
 - `consumers`: pull consumers that act on behalf of each caller.
 - `group_puller`: the pull consumer of a RocketMQ group.
+- `received_messages`: converts pulled messages to those of a response.
 - `ack_ids`: the text that identifies a delivery.
 """

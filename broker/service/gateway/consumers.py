@@ -12,14 +12,13 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final
 
 from broker.service.gateway.ack_ids import AckIds, LeaseHolder
 from broker.service.gateway.group_puller import GroupPuller
+from broker.service.gateway.received_messages import first_that_fit
 from broker.service.gateway.values import (
     DEFAULT_RECEIVE_BYTES,
     Received,
-    ReceivedMessage,
     ReceiveOptions,
     check_count,
 )
@@ -33,15 +32,11 @@ from magnetar.errors import (
     TopicNotFound,
 )
 from magnetar.links.connection import Connections
-from magnetar.message import Message
 from magnetar.message_id import MessageId
 from magnetar.receiving.consumer_options import ConsumerOptions
 from magnetar.receiving.pull import PullConsumer
 from magnetar.receiving.pull_log import PullLog, Settlement, Subscribed
 from magnetar.topic import TopicName
-
-MESSAGE_OVERHEAD_BYTES: Final = 128
-"""About the size of a received message's ids and times."""
 
 
 class _Pool[Item]:
@@ -100,17 +95,17 @@ class Consumers:
                 puller._set_lease(lease_id, wanted.lease_ms)
                 # Create what was deleted before this request, but not what is deleted during it.
                 with suppress(SubscriptionNotFound, TopicNotFound, InvalidArgument):
-                    messages = await puller.pull(count, 0, max_bytes)
+                    messages = await puller._pull(count, 0, max_bytes)
             if puller is None or messages is None:
                 puller = await self._open(topic, subscription, wanted)
                 puller._set_lease(lease_id, wanted.lease_ms)
             if messages is None or (not messages and wanted.wait_ms):
-                messages = await puller.pull(count, wanted.wait_ms, max_bytes)
+                messages = await puller._pull(count, wanted.wait_ms, max_bytes)
         except EndOfTopic:
             return Received(end_of_topic=True)
         holder = LeaseHolder(puller.consumer_name, lease_id)
-        ack_id_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
-        kept = [] if is_gone() else _first_that_fit(max_bytes, messages, ack_id_of)
+        ack_ids_of = partial(AckIds(self._cluster_id, topic, subscription).encode, holder)
+        kept = [] if is_gone() else first_that_fit(max_bytes, messages, ack_ids_of)
         if unused := messages[len(kept) :]:
             await puller.give_back(unused)
         self._pullers.put(key, puller)
@@ -125,19 +120,17 @@ class Consumers:
     ) -> None:
         """Send a settlement for each partition and lease. If an id is invalid, send none."""
         check_count("ack ids", len(ack_ids))
-        codec = AckIds(self._cluster_id, topic, subscription)
-        groups: dict[tuple[int, LeaseHolder], list[MessageId]] = {}
-        for holder, message_id in map(codec.decode, ack_ids):
-            groups.setdefault((message_id.partition, holder), []).append(message_id)
-        await all_done(
+        groups = AckIds(self._cluster_id, topic, subscription).decode(ack_ids)
+        settling = [
             self._settle(
                 topic.base if partition < 0 else topic.base.with_partition(partition),
                 subscription,
-                holder.consumer_name,
-                replace(settlement_of(message_ids), lease_id=holder.lease_id),
+                holder,
+                settlement_of(message_ids),
             )
             for (partition, holder), message_ids in groups.items()
-        )
+        ]
+        await (settling[0] if len(settling) == 1 else all_done(settling))
 
     async def close(self) -> None:
         """Close the connections to the owners. The leases stay until they expire."""
@@ -173,8 +166,9 @@ class Consumers:
         return puller
 
     async def _settle(
-        self, partition: TopicName, subscription: str, consumer_name: str, settlement: Settlement
+        self, partition: TopicName, subscription: str, holder: LeaseHolder, settlement: Settlement
     ) -> None:
+        consumer_name, settlement.lease_id = holder
         key = partition, subscription, consumer_name
         log = self._logs.take(key) or PullLog(
             self._connections,
@@ -189,37 +183,3 @@ class Consumers:
         )
         await log.settle(settlement)
         self._logs.put(key, log)
-
-
-def _first_that_fit(
-    max_bytes: int, messages: Sequence[Message], ack_id_of: Callable[[MessageId], str]
-) -> list[ReceivedMessage]:
-    """Convert the first messages that fit, and at least one.
-
-    The owner counts stored bytes, which may be far fewer than those of decompressed messages.
-    """
-    kept: list[ReceivedMessage] = []
-    for message in messages:
-        message_id = message.message_id
-        one = ReceivedMessage(
-            ack_id=ack_id_of(message_id),
-            message_id=str(message_id),
-            payload=message.data,
-            key=message.partition_key,
-            ordering_key=message.ordering_key,
-            properties=message.properties,
-            tag=message.tag,
-            schedule_key=message.schedule_key,
-            publish_time_ms=message.publish_timestamp,
-            event_time_ms=message.event_timestamp,
-            redelivery_count=message.redelivery_count,
-            priority=message.priority,
-            offset=message.offset,
-        )
-        texts = (one.ack_id, one.key, one.ordering_key, one.tag, one.schedule_key, *one.properties)
-        max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.payload)
-        max_bytes -= sum(len(text.encode()) for text in (*texts, *one.properties.values()) if text)
-        if kept and max_bytes < 0:
-            break
-        kept.append(one)
-    return kept

@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, field
 from datetime import timedelta
-from functools import partial
+from itertools import chain
 from typing import Final
 
 from broker.api.half_messages import is_held
@@ -47,6 +47,7 @@ MAX_FRAMING_BYTES: Final = 4_096
 """An upper bound for the overhead of a batch of one message, including the producer name."""
 GENERATED_NAME: Final = "~" * 32
 """A placeholder for size checks, as long as the longest producer name that a broker generates."""
+_NO_OPTIONS: Final = OutgoingMessage(b"")[1:], OutgoingMessage(b"", {})[1:]
 
 
 _Key = tuple[str, str, tuple[str, str] | None]
@@ -81,6 +82,32 @@ class _Slot:
         return not self.requests and (self.producer is None or not self.producer.pending_bytes)
 
 
+class _Unsettled:
+    """Counts the bytes of a request, which may end first, until all its messages are settled."""
+
+    def __init__(self, budgets: Sequence[ByteBudget], topic: TopicName, size_bytes: int) -> None:
+        self._budgets = budgets
+        self._share = topic.tenant, [topic.full], size_bytes
+        for budget in budgets:
+            budget.take(*self._share)
+
+    def release_after(self, tickets: Sequence[Ticket]) -> None:
+        self._left = iter(tickets)
+        self._skip_settled()
+
+    def _skip_settled(self, settled: Ticket | None = None) -> None:
+        for ticket in chain([settled] if settled else (), self._left):
+            if not ticket.done():
+                ticket.add_done_callback(self._skip_settled)
+                return
+            if (error := ticket.error) is not None:
+                with suppress(MagnetarError):
+                    ticket.result()  # or the producer keeps the error for a caller that may be gone
+                error.__traceback__ = None
+        for budget in self._budgets:
+            budget.release(*self._share)
+
+
 class Producers:
     """Opens producers on demand, and closes them when they are idle."""
 
@@ -112,12 +139,12 @@ class Producers:
                 f"{topic.full} cannot recognise a retry, because its policy deduplication is off;"
                 " turn it on, or publish without a producer name"
             )
-        sizes = self._checked_sizes(topic, policies, request)
+        size_bytes = self._checked_sizes(topic, policies, request)
         with self._slot(topic, request) as slot:
             for _ in range(FENCED_ATTEMPTS - 1 if request.producer_name else 0):
                 with suppress(ProducerFenced):
-                    return await self._attempt(slot, topic, policies, request, sizes)
-            return await self._attempt(slot, topic, policies, request, sizes)
+                    return await self._attempt(slot, topic, policies, request, size_bytes)
+            return await self._attempt(slot, topic, policies, request, size_bytes)
 
     async def close(self) -> None:
         """Close all producers. Messages that are still pending may or may not be stored."""
@@ -140,33 +167,33 @@ class Producers:
         topic: TopicName,
         policies: TopicPolicies,
         request: PublishRequest,
-        sizes: Sequence[int],
+        size_bytes: int,
     ) -> list[Published]:
         async with AsyncExitStack() as locked:
-            with self._reserved(topic, sum(sizes)):
+            with self._reserved(topic, size_bytes):
                 await locked.enter_async_context(slot.lock)
                 producer = await self._producer(slot, topic, policies, request)
             # A named request keeps the lock, or its own retry would fence its producer.
             if not request.producer_name:
                 await locked.aclose()
-            return await self._send(slot, producer, request, sizes)
+            return await self._send(slot, producer, request, size_bytes)
 
     def _checked_sizes(
         self, topic: TopicName, policies: TopicPolicies, request: PublishRequest
-    ) -> list[int]:
-        """Return the queue space of each message. Raise the error that the topic would return.
+    ) -> int:
+        """Return the queue space of the messages. Raise the error that the topic would return.
 
         The topic refuses a whole batch, which may also hold the messages of other callers.
         """
-        sizes = []
+        size_bytes = 0
         for index, message in enumerate(request.messages):
             try:
-                sizes.append(self._checked_size(topic, policies, request, message))
+                size_bytes += self._checked_size(topic, policies, request, message)
             except (InvalidArgument, NotSupported) as error:
                 if len(request.messages) == 1:
                     raise
                 raise type(error)(f"messages[{index}]: {error}; nothing was stored") from None
-        return sizes
+        return size_bytes
 
     def _checked_size(
         self,
@@ -175,17 +202,20 @@ class Producers:
         request: PublishRequest,
         message: OutgoingMessage,
     ) -> int:
+        size, max_bytes = len(message.content), policies.max_message_size_bytes
+        if size <= max_bytes - MAX_FRAMING_BYTES and message[1:] in _NO_OPTIONS:
+            return size + OVERHEAD_BYTES
         options = options_of(
-            clock=self._clock,
-            properties=message.properties,
-            partition_key=message.partition_key,
-            ordering_key=message.ordering_key,
-            event_timestamp=message.event_timestamp,
-            deliver_at=message.deliver_at,
-            deliver_after=message.deliver_after,
-            tag=message.tag,
-            time_to_live=message.time_to_live,
-            priority=message.priority,
+            self._clock,
+            message.properties,
+            message.partition_key,
+            message.ordering_key,
+            message.event_timestamp,
+            message.deliver_at,
+            message.deliver_after,
+            message.tag,
+            message.time_to_live,
+            message.priority,
         )
         if options.deliver_at_ms is not None and not topic.persistent:
             raise NotSupported(
@@ -196,8 +226,7 @@ class Producers:
             check_delay(message.deliver_after // timedelta(milliseconds=1), policies)
         elif options.deliver_at_ms and not is_held(options.deliver_at_ms):
             check_delay(options.deliver_at_ms - self._clock.wall_ms(), policies)
-        size = stored = len(message.content) + options.size_bytes
-        max_bytes = policies.max_message_size_bytes
+        size = stored = size + options.size_bytes
         if max_bytes - MAX_FRAMING_BYTES < size <= max_bytes:
             batch = Batch(0, 0.0)
             batch.payloads, batch.options = [message.content], [(0, options)]
@@ -231,7 +260,7 @@ class Producers:
             pending.release(tenant, names, size_bytes)
 
     async def _send(
-        self, slot: _Slot, producer: AnyProducer, request: PublishRequest, sizes: Sequence[int]
+        self, slot: _Slot, producer: AnyProducer, request: PublishRequest, size_bytes: int
     ) -> list[Published]:
         topic = TopicName.parse(producer.topic)
         first = request.sequence_id
@@ -239,23 +268,24 @@ class Producers:
         first_new = producer.last_sequence_id + 1
         tickets: list[Ticket] = []
         failure: MagnetarError | None = None
+        unsettled = _Unsettled((self.pending, self._memory), topic, size_bytes)
         try:
-            for index, (message, size) in enumerate(zip(request.messages, sizes, strict=True)):
-                if first is not None:
-                    if first + index == first_new and not await _all_succeed(tickets):
-                        break
-                    message = message._replace(sequence_id=first + index)
-                    slot.next_sequence_id = first + index + 1
-                tickets.append(producer.send(**message._asdict()))
-                self.pending.take(topic.tenant, [topic.full], size)
-                self._memory.take(topic.tenant, [topic.full], size)
-                tickets[-1].add_done_callback(partial(self._settled, topic, size))
+            for index, message in enumerate(request.messages):
+                if first is None:
+                    tickets.append(_queued(producer, message, message.sequence_id))
+                    continue
+                if first + index == first_new and not await _all_succeed(tickets):
+                    break
+                slot.next_sequence_id = first + index + 1
+                tickets.append(_queued(producer, message, first + index))
         except MagnetarError as error:
             failure = error.with_traceback(None)
+        finally:
+            unsettled.release_after(tickets)
         results: dict[int, Published] = {}
         for index, ticket in enumerate(tickets):
             try:
-                found = await ticket
+                found = ticket.result() if ticket.done() else await ticket
             except MagnetarError as error:
                 error.__traceback__ = None  # a cycle would keep the messages in memory
                 failure = failure or error
@@ -272,14 +302,6 @@ class Producers:
             kind = PartlyStored if isinstance(failure, InvalidArgument) else type(failure)
             raise kind(f"{failure}; only the messages with these indexes were stored: {[*results]}")
         raise copy(failure)
-
-    def _settled(self, topic: TopicName, size_bytes: int, ticket: Ticket) -> None:
-        self.pending.release(topic.tenant, [topic.full], size_bytes)
-        self._memory.release(topic.tenant, [topic.full], size_bytes)
-        if ticket.error is not None:
-            with suppress(MagnetarError):
-                ticket.result()  # or the producer keeps the error for a caller that may be gone
-            ticket.error.__traceback__ = None
 
     # --- the pool
 
@@ -359,6 +381,22 @@ class Producers:
             for key, slot in list(self._slots.items()):
                 if slot.last_used_s <= used_before_s and slot.is_idle:
                     self._remove_slot(key)
+
+
+def _queued(producer: AnyProducer, message: OutgoingMessage, sequence_id: int | None) -> Ticket:
+    return producer.send(
+        message.content,
+        message.properties,
+        message.partition_key,
+        message.ordering_key,
+        sequence_id,
+        message.event_timestamp,
+        message.deliver_at,
+        message.deliver_after,
+        message.tag,
+        message.time_to_live,
+        priority=message.priority,
+    )
 
 
 async def _all_succeed(tickets: Sequence[Ticket]) -> bool:

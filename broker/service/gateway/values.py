@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from broker.api.request_limits import check_consumer_name
 from broker.topic.forwarding.forward_queue import is_forwarding
@@ -75,8 +75,10 @@ def outgoing_message(
 
 
 def _duration(what: str, milliseconds: int) -> timedelta | None:
+    if not milliseconds:
+        return None
     check_range(f"{what} in milliseconds", milliseconds, 0, MAX_DURATION_MS)
-    return timedelta(milliseconds=milliseconds) if milliseconds else None
+    return timedelta(milliseconds=milliseconds)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +111,7 @@ class PublishRequest:
             )
 
 
-@dataclass(frozen=True, slots=True)
-class Published:
+class Published(NamedTuple):
     """The result for one message."""
 
     message_id: str
@@ -156,8 +157,7 @@ class ReceiveOptions:
             raise InvalidArgument("a dead-letter topic needs a max number of deliveries; set both")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReceivedMessage:
+class ReceivedMessage(NamedTuple):
     """A leased message. The field names are those of the gRPC service."""
 
     ack_id: str
@@ -165,7 +165,7 @@ class ReceivedMessage:
     payload: bytes
     key: str | None
     ordering_key: str | None
-    properties: dict[str, str]
+    properties: Mapping[str, str]
     tag: str | None
     schedule_key: str | None
     publish_time_ms: int

@@ -24,7 +24,7 @@ from magnetar.errors import (
 )
 from magnetar.links.connection import Connections
 from magnetar.links.owner_calls import OwnerCalls
-from magnetar.message import Message, ReceivedEntry, appended_ms_of, cluster_of
+from magnetar.message import Message, ReceivedEntry, appended_ms_of, cluster_of, messages_of
 from magnetar.message_id import MessageId
 from magnetar.receiving.acknowledgements import cumulative_position, positions_of
 from magnetar.receiving.consumer_options import ConsumerOptions
@@ -263,7 +263,7 @@ class PullLog:
         )
         entry.first_offset = prefix.first_ordinal
         entry.appended_ms = prefix.append_time_ms
-        return [Message(entry, index) for index in indexes]
+        return messages_of(entry, indexes)
 
     async def settle(self, settlement: Settlement) -> None:
         """Send acknowledgements, negative acknowledgements and lease renewals in one call.

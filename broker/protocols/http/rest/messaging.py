@@ -11,11 +11,12 @@ from typing import Annotated, Final, Literal
 from aiohttp import web
 from pydantic import BeforeValidator, ConfigDict, Field, Json
 from pydantic.alias_generators import to_camel
+from pydantic_core import to_json
 
 from broker.protocols.http.credentials import MESSAGING
 from broker.protocols.http.rest.messages import key_headers, property_headers
 from broker.protocols.http.rest.models import Checked, Count, ListOf, MapOf
-from broker.protocols.http.rest.route import BYTES, MessagingCall, RouteTable
+from broker.protocols.http.rest.route import BYTES, JSON, MessagingCall, RouteTable
 from broker.service.administration import operations as ops
 from broker.service.gateway import values
 from magnetar.enums import ConsumerType, InitialPosition
@@ -32,8 +33,12 @@ _TYPES: Final = {
     "failover": ConsumerType.Failover,
     "broadcast": ConsumerType.Broadcast,
 }
+_CONTENT_FIELDS: Final = frozenset({"payload", "payload_base64", "properties", "key"})
+"""The fields of a message that need no conversion."""
 _LOWER: Final = BeforeValidator(lambda text: text.lower() if isinstance(text, str) else text)
 _post: Final = partial(ROUTES.add, "POST", bad_value=HTTPStatus.BAD_REQUEST)
+
+Fields = dict[str, object]
 
 
 class _Model(Checked):
@@ -54,6 +59,8 @@ class MessageOptions(_Model):
     schedule_key: str | None = None
 
     def message(self, payload: bytes, properties: dict[str, str] | None) -> OutgoingMessage:
+        if self.model_fields_set <= _CONTENT_FIELDS:
+            return OutgoingMessage(payload, properties, self.key)
         return values.outgoing_message(
             payload,
             key=self.key,
@@ -194,66 +201,76 @@ class Leases(AckIds):
     lease_ms: Count = Field(default=0, description="The new lease, from now. 0 means 30 s.")
 
 
+def _json(body: Fields) -> web.Response:
+    """Encode the fields of a response model, which is too slow to build for each message."""
+    return web.Response(body=to_json(body), content_type=JSON)
+
+
 async def _publish_all(
     call: MessagingCall, messages: list[OutgoingMessage], given: DeduplicationOptions
-) -> list[PublishResult]:
+) -> list[Fields]:
     request = values.PublishRequest(messages, given.producer_name, given.sequence_id)
     return [
-        PublishResult(message_id=one.message_id, duplicate=one.duplicate)
-        for one in await call.gateway.publish(request)
+        {"messageId": message_id, "duplicate": duplicate}
+        for message_id, duplicate in await call.gateway.publish(request)
     ]
 
 
-@_post(f"{_TOPIC}/publish", ops.PUBLISHING, body=NewMessages)
-async def _publish(call: MessagingCall) -> PublishResults:
+@_post(f"{_TOPIC}/publish", ops.PUBLISHING, body=NewMessages, response=PublishResults)
+async def _publish(call: MessagingCall) -> web.Response:
     """Publish messages, and wait until they are durable."""
     given: NewMessages = call.body
     messages = [
         one.message(one.content(index), one.properties) for index, one in enumerate(given.messages)
     ]
-    return PublishResults(results=await _publish_all(call, messages, given))
+    return _json({"results": await _publish_all(call, messages, given)})
 
 
-@_post(f"{_TOPIC}/publishRaw", ops.PUBLISHING, body=bytes, query=RawOptions)
-async def _publish_raw(call: MessagingCall) -> PublishResult:
+@_post(f"{_TOPIC}/publishRaw", ops.PUBLISHING, body=bytes, query=RawOptions, response=PublishResult)
+async def _publish_raw(call: MessagingCall) -> web.Response:
     """Publish the body as one message, and wait until it is durable."""
     given: RawOptions = call.query
-    return (await _publish_all(call, [given.message(call.body, given.properties)], given))[0]
+    [result] = await _publish_all(call, [given.message(call.body, given.properties)], given)
+    return _json(result)
 
 
-def _leased(message: values.ReceivedMessage) -> LeasedMessage:
-    text = encoded = None
+def _leased(message: values.ReceivedMessage) -> Fields:
+    """Return the fields of a `LeasedMessage` in their order, without those that are None."""
+    fields: Fields = {
+        "ackId": message.ack_id,
+        "messageId": message.message_id,
+        "offset": message.offset,
+    }
     try:
-        text = message.payload.decode()
+        fields["payload"] = message.payload.decode()
     except UnicodeDecodeError:
-        encoded = b64encode(message.payload).decode()
-    return LeasedMessage(
-        ack_id=message.ack_id,
-        message_id=message.message_id,
-        offset=message.offset,
-        payload=text,
-        payload_base64=encoded,
-        key=message.key,
-        ordering_key=message.ordering_key,
-        properties=message.properties,
-        tag=message.tag,
-        schedule_key=message.schedule_key,
-        publish_time_ms=message.publish_time_ms,
-        event_time_ms=message.event_time_ms or None,
-        redelivery_count=message.redelivery_count,
-        priority=message.priority or None,
-    )
+        fields["payloadBase64"] = b64encode(message.payload).decode()
+    if message.key is not None:
+        fields["key"] = message.key
+    if message.ordering_key is not None:
+        fields["orderingKey"] = message.ordering_key
+    fields["properties"] = message.properties
+    if message.tag is not None:
+        fields["tag"] = message.tag
+    if message.schedule_key is not None:
+        fields["scheduleKey"] = message.schedule_key
+    fields["publishTimeMs"] = message.publish_time_ms
+    if message.event_time_ms:
+        fields["eventTimeMs"] = message.event_time_ms
+    fields["redeliveryCount"] = message.redelivery_count
+    if message.priority:
+        fields["priority"] = message.priority
+    return fields
 
 
-@_post(f"{_SUBSCRIPTION}/receive", ops.CONSUMING, body=ReceiveMany | None)
-async def _receive(call: MessagingCall) -> LeasedMessages:
+@_post(f"{_SUBSCRIPTION}/receive", ops.CONSUMING, body=ReceiveMany | None, response=LeasedMessages)
+async def _receive(call: MessagingCall) -> web.Response:
     """Lease messages, waiting for them if asked to; creates a missing subscription."""
     given: ReceiveMany = call.body or ReceiveMany()
     wanted = given.options(given.max_messages, given.max_bytes)
     received = await call.gateway.receive(wanted, call.is_disconnected)
-    return LeasedMessages(
-        messages=list(map(_leased, received.messages)), end_of_topic=received.end_of_topic
-    )
+    messages = list(map(_leased, received.messages))
+    return _json({"messages": messages, "endOfTopic": received.end_of_topic})
 
 
 @_post(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from itertools import permutations
 from typing import Annotated, ClassVar, Final, Literal, TypeVar
 
@@ -79,15 +80,19 @@ class Checked(BaseModel):
     pulsar_defaults: ClassVar[Defaults] = {}
 
     @classmethod
-    def field_names(cls) -> list[str]:
+    @cache
+    def field_names(cls) -> frozenset[str]:
         fields = cls.model_fields
-        return [*(field.alias for field in fields.values() if field.alias), *fields]
+        return frozenset([*(field.alias for field in fields.values() if field.alias), *fields])
 
     @model_validator(mode="before")
     @classmethod
     def _check_fields(cls, given: object, info: ValidationInfo) -> object:
-        if isinstance(info.context, Intent) and isinstance(given, dict):
-            check_fields(given, cls.field_names(), cls.pulsar_defaults, info.context)
+        known = cls.field_names()
+        if not isinstance(given, dict) or known.issuperset(given):
+            return given
+        if isinstance(info.context, Intent):
+            check_fields(given, known, cls.pulsar_defaults, info.context)
         return given
 
 

@@ -9,6 +9,7 @@ import json
 import aiohttp
 import pytest
 
+from broker.protocols.http.rest.messaging import LeasedMessage, LeasedMessages, PublishResults
 from broker.settings import GatewayLimits
 from magnetar import Client, ConsumerType
 from tests.broker.protocols.http.rest.world import Rest
@@ -38,6 +39,32 @@ async def receive(rest, **options):
     status, reply = await rest("POST", f"{S}/receive", {"waitMs": WAIT_MS, **options})
     assert status == 200, reply
     return reply["messages"]
+
+
+async def test_responses_are_those_of_the_documented_models(rest):
+    options = {"key": "", "orderingKey": "ö", "tag": "t", "eventTimeMs": 5, "priority": 1}
+    messages = [
+        {"payload": 'é"\0\u2028', "properties": {"a": "ü"}, **options},
+        {"payloadBase64": "/wA="},
+        {"payload": "", "deliverAfterMs": 1, "scheduleKey": "named"},
+    ]
+    _, published = await rest("POST", f"{ORDERS}/publish", {"messages": messages})
+    got = []
+    for _ in messages:
+        got += await receive(rest)
+    received = {"messages": got, "endOfTopic": False}
+
+    for model, reply in ((PublishResults, published), (LeasedMessages, received)):
+        documented = model.model_validate(reply, strict=True)
+        dumped = documented.model_dump(by_alias=True, exclude_none=True)
+        assert json.dumps(reply) == json.dumps(dumped)
+    assert got[0] | messages[0] == got[0]
+    assert {*got[1]} == {
+        "ackId", "messageId", "offset", "payloadBase64", "properties", "publishTimeMs",
+        "redeliveryCount",
+    }  # fmt: skip
+    fields = {field.alias for field in LeasedMessage.model_fields.values()}
+    assert {name for one in got for name in one} == fields
 
 
 async def test_text_and_binary_payloads_come_back_as_they_were_sent(two, rest):
