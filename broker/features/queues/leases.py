@@ -49,6 +49,7 @@ class Leases:
         self._clock = clock
         self._leases: dict[Lease, None] = {}
         self._version = self._durable_version = 0
+        self._last_write_ended = asyncio.Event()
         self._earlier_end_s = clock.monotonic_s() + LEASE_S if store.has_leases else 0.0
         """When the leases of the previous owner have ended (Q3)."""
         self._sole_owner_until_s = 0.0
@@ -119,6 +120,7 @@ class Leases:
         self._store.apply(change)
         self._version += 1
         version, leases = self._version, [*self._leases]
+        self._last_write_ended = ended = asyncio.Event()
 
         def written(error: MagnetarError | None) -> None:
             if error is None:
@@ -126,6 +128,7 @@ class Leases:
                 response = Response(changes=[encode_change(change)], version=version)
                 for lease in leases:
                     lease.session.respond(response)
+            ended.set()
 
         self._write(change, written)
 
@@ -133,7 +136,10 @@ class Leases:
         """Wait until all changes so far are durable, and no broker routes without them (Q2)."""
         clock, version = self._clock, self._version
         ends_s = [(one, one.end_s) for one in self._leases]  # a renewal arrives after the changes
-        if self._durable_version < version or clock.monotonic_s() >= self._sole_owner_until_s:
+        is_sole_owner = clock.monotonic_s() < self._sole_owner_until_s
+        if is_sole_owner and self._durable_version < version:
+            await self._last_write_ended.wait()
+        if self._durable_version < version or not is_sole_owner:  # this also reports a failed write
             await done(self._confirm_ownership)
         while True:
             behind = [end for one, end in ends_s if one.version < version and not one.is_released]
