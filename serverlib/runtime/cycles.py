@@ -4,6 +4,8 @@ The parts of a topic or a connection refer to each other. Those references canno
 close, because cancelled tasks, callbacks and requests in progress still follow them. An object
 therefore calls `free_when_unused`, and its attributes are deleted once the reference counts prove
 that no code can reach it. The work is proportional to the closed object, not to the heap.
+
+A short-lived object needs none of this, because Python frees it with the other young objects.
 """
 
 from __future__ import annotations
@@ -22,8 +24,8 @@ from typing import Final
 
 from magnetar.runtime.clock import SystemClock, yield_to_loop
 
-FIRST_DELAY_S: Final = 0.02
-"""The time for cancelled tasks to end."""
+FIRST_DELAY_S: Final = 0.15
+"""The time for cancelled tasks to end, and for a server's next collection of young objects."""
 RETRY_DELAY_S: Final = 0.1
 RETRY_DELAY_PER_OBJECT_S: Final = 0.0002
 """This keeps the repeated checks of objects that are still in use at a few percent of a core."""
@@ -33,6 +35,8 @@ OBJECTS_PER_TURN: Final = 1_000
 
 _RESUMABLE: Final = (CoroutineType, GeneratorType, AsyncGeneratorType)
 """Freeing one runs its `finally` blocks, so what it refers to counts as in use."""
+_SPECIAL: Final = (*_RESUMABLE, BaseException, asyncio.Future)
+"""The types whose reference count alone does not decide whether they belong to a group."""
 _OWN_REFERENCES: Final = 2
 """Those of `_Group._objects` and of the argument of `getrefcount`."""
 
@@ -81,8 +85,8 @@ class _Group:
         self._examined = current.examined
         self._objects: dict[int, object] = {}
         self._members: dict[int, None] = {}
-        self._breakable: _Ids = []
-        """The members that are closed objects or errors."""
+        self._roots: _Ids = []
+        """The members that other objects may refer to. Only members refer to the rest."""
         self._references = Counter[int]()
         self._work = 0
 
@@ -90,20 +94,24 @@ class _Group:
         if closed is not None and id(closed) not in self._examined:
             self._objects[id(closed)] = closed
             self._members[id(closed)] = None
+            self._roots.append(id(closed))
 
     async def free_unused(self) -> None:
         await self._find_members()
-        self._find_joints()
-        found = len(self._members)
-        await self._drop_used_members()
-        self._round.used_objects += found - len(self._members)
+        if used := [*filter(self._has_other_references, self._roots)]:
+            self._find_joints()
+            await self._drop_members_from(used)
         # Other tasks have run meanwhile. Only this count, within one turn, is the proof.
         if not self._is_unreachable():
             self._members.clear()
-        unused = [self._objects[key] for key in self._breakable if key in self._members]
+        unused = [self._objects[key] for key in self._roots if self._is_breakable(key)]
         self._objects.clear()
         while unused:  # in the same turn, or a weak reference could yield an empty object
             _drop_references(unused.pop())
+
+    def _is_breakable(self, key: int) -> bool:
+        is_error = issubclass(type(self._objects[key]), BaseException)
+        return key in self._members and (is_error or key in self._closed)
 
     def _is_unreachable(self) -> bool:
         """Return whether all references to the members come from members."""
@@ -119,21 +127,22 @@ class _Group:
         return others == 0
 
     async def _find_members(self) -> None:
-        pending = [*self._members]
+        objects, members, references = self._objects, self._members, self._references
+        closed, joints = self._closed, self._round.joints
+        pending = [*members]
         while pending:
-            taken = await self._take(pending)
-            self._breakable += [
-                key
-                for key in taken
-                if key in self._closed or issubclass(type(self._objects[key]), BaseException)
-            ]
-            referents = self._referents(taken)
-            self._references.update(referents)
-            for key in dict.fromkeys(referents):
-                if key not in self._members and self._belongs(key):
-                    self._members[key] = None
-                    pending.append(key)
-        self._examined.update(filter(self._closed.__contains__, self._breakable))
+            referents = self._referents(await self._take(pending))
+            references.update(referents)
+            for key in filterfalse(members.__contains__, dict.fromkeys(referents)):
+                if key in closed or key in joints or issubclass(type(objects[key]), _SPECIAL):
+                    if not self._belongs(key):
+                        continue
+                    self._roots.append(key)
+                elif sys.getrefcount(objects[key]) - _OWN_REFERENCES != references[key]:
+                    continue
+                members[key] = None
+                pending.append(key)
+        self._examined.update(filter(closed.__contains__, self._roots))
 
     def _find_joints(self) -> None:
         outer = self._round.outer_references
@@ -153,11 +162,9 @@ class _Group:
             return True
         return not self._has_other_references(key) or _may_have_traceback(self._objects[key])
 
-    async def _drop_used_members(self) -> None:
-        unchecked = [*self._members]
-        pending: _Ids = []
-        while unchecked:
-            pending += filter(self._has_other_references, await self._take(unchecked))
+    async def _drop_members_from(self, pending: _Ids) -> None:
+        """Drop these members and all that they reach, because they are in use."""
+        found = len(self._members)
         for key in pending:
             del self._members[key]
         while pending:
@@ -165,6 +172,7 @@ class _Group:
                 if key in self._members:
                     del self._members[key]
                     pending.append(key)
+        self._round.used_objects += found - len(self._members)
 
     async def _take(self, pending: _Ids) -> _Ids:
         if self._work >= OBJECTS_PER_TURN:
@@ -230,10 +238,10 @@ class _CycleBreaker:
     async def check_new(self) -> None:
         while True:
             await self._has_new.wait()
-            await self._clock.sleep(FIRST_DELAY_S)
             self._has_new.clear()
             closes = self._new
             self._new = []
+            await self._clock.sleep(FIRST_DELAY_S)
             if in_use := await _Round(self._closed).run(closes):
                 self._in_use += in_use
                 self._has_more_in_use.set()

@@ -35,6 +35,28 @@ async def test_an_object_that_is_taken_during_its_check_stays_whole(monkeypatch,
     assert taken is None or len(taken.parts) == 3
 
 
+class Part:
+    def __init__(self, whole: Closed) -> None:
+        self.whole = whole
+
+
+@pytest.mark.parametrize("turns", range(8))
+async def test_an_object_whose_part_is_taken_during_its_check_stays_whole(monkeypatch, turns):
+    monkeypatch.setattr(cycles, "OBJECTS_PER_TURN", 1)
+    closed = Closed()
+    closed.part = Part(closed)
+    reference = weakref.ref(closed.part)
+    checking = asyncio.create_task(check(closed))
+    del closed
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+    taken = reference()
+    await checking
+
+    assert taken is None or len(taken.whole.parts) == 3
+
+
 async def test_an_unfinished_generator_keeps_what_its_cleanup_needs():
     def work(closed):
         try:
