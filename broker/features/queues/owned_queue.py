@@ -6,8 +6,8 @@ import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from functools import partial
-from typing import Final
+from functools import lru_cache, partial
+from typing import Any, Final
 
 from broker.cluster.links.link_pb2 import Attach, Conditions
 from broker.cluster.links.session import LinkSession
@@ -29,6 +29,7 @@ from magnetar.abridge import quoted
 from magnetar.errors import ConsumerBusy, MagnetarError, ResourceInUse, TopicNotFound
 from magnetar.topic import TopicName
 from serverlib.runtime.cycles import free_when_unused
+from tenants.policies import TopicPolicies
 
 MIN_PAUSE_S: Final = 0.03
 """The time between two scans for expired messages, so that a busy queue expires them in batches."""
@@ -218,8 +219,9 @@ class OwnedQueue:
         floor = self.subscription.cursor.floor
         ttl_ms = self._applied_ttl_ms(self._ttls.longest(floor) if is_current else _ttl_ms(rules))
         ttls_ms = [1] if queue.holds_delayed else filter(None, [ttl_ms, base.message_ttl_ms])
-        policies = replace(
+        policies = _changed(
             base,
+            id(base),
             message_ttl_ms=min(ttls_ms, default=0),
             expiry_suspended=base.expiry_suspended and not queue.holds_delayed,
             dead_letter_expired=base.dead_letter_expired or may_have_exchange,
@@ -496,6 +498,12 @@ class OwnedQueue:
 
 def _by_priority(consumer: LinkedConsumer) -> int:
     return -consumer.attach.priority
+
+
+@lru_cache(maxsize=64)
+def _changed(base: TopicPolicies, _identity: int, **changes: Any) -> TopicPolicies:
+    """Return a copy that equal queues share. Equal policies may differ in where they are set."""
+    return replace(base, **changes)
 
 
 def _ttl_ms(rules: QueueRules) -> int:
