@@ -346,6 +346,11 @@ def is_backed_up(path: str) -> bool:
     return path.lstrip("/").partition("/")[0] not in _NOT_BACKED_UP
 
 
+def is_signal(path: str) -> bool:
+    """Return whether the node is only written to wake its watchers, always with the same value."""
+    return path.startswith(f"{GENERATIONS}/")
+
+
 def deferred_ledger(ledger_id: LedgerId) -> str:
     return f"{DEFERRED_LEDGERS}/{ledger_id & 0xFF:02x}/{ledger_id}"
 

@@ -104,6 +104,7 @@ class RocksFolder:
         lost durable changes. `on_damage` is called whenever data turns out to be unreadable.
         """
         self._folder = folder
+        self._confirmed = folder / CONFIRMED
         self._on_damage = on_damage
         self._options = _options(write_buffer_bytes, write_buffers)
         if cache_bytes is not None:
@@ -119,8 +120,8 @@ class RocksFolder:
         confirmed, options = None, Options(raw_mode=True)
         options.set_max_open_files(MAX_OPEN_FILES)
         try:
-            if (self._folder / CONFIRMED).exists():
-                confirmed = int.from_bytes((self._folder / CONFIRMED).read_bytes())
+            if self._confirmed.exists():
+                confirmed = int.from_bytes(self._confirmed.read_bytes())
             elif (self._folder / "CURRENT").exists():  # of release 0.6 or earlier
                 options.set_wal_recovery_mode(DBRecoveryMode.tolerate_corrupted_tail_records())
             else:
@@ -139,7 +140,7 @@ class RocksFolder:
     def _confirm(self, sequence_number: int) -> None:
         """Note a durable change. The note needs no sync, because an older one is also true."""
         with contextlib.suppress(OSError):
-            descriptor = os.open(self._folder / CONFIRMED, os.O_WRONLY | os.O_CREAT, 0o600)
+            descriptor = os.open(self._confirmed, os.O_WRONLY | os.O_CREAT, 0o600)
             try:
                 os.write(descriptor, sequence_number.to_bytes(8))
             finally:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from concurrent.futures import ThreadPoolExecutor
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -49,8 +49,6 @@ class RocksBackend:
                 f" folder and make {directory / CONFIRMED} an empty file, which gives up all"
                 " changes after the damage"
             ) from error
-        # One thread keeps batches in order, and the loop is free while the disk syncs.
-        self._thread = ThreadPoolExecutor(1, "metadata-disk")
 
     def load(self) -> StoredState:
         """Read the whole stored state.
@@ -72,8 +70,12 @@ class RocksBackend:
         return state
 
     async def write(self, batch: Batch) -> None:
-        loop = asyncio.get_running_loop()
-        await loop.run_in_executor(self._thread, self._write, batch)
+        # RocksDB's binding holds the GIL while it syncs, so a thread would not free the loop.
+        # Only macOS flushes the drive's cache afterwards, which releases the GIL and takes longer.
+        if sys.platform == "darwin":
+            await asyncio.to_thread(self._write, batch)
+        else:
+            self._write(batch)
 
     def _write(self, batch: Batch) -> None:
         writes = WriteBatch(raw_mode=True)
@@ -101,11 +103,7 @@ class RocksBackend:
             self._files.write_durably(writes)
 
     async def close(self) -> None:
-        loop = asyncio.get_running_loop()
-        try:
-            await loop.run_in_executor(self._thread, self._files.close)
-        finally:
-            self._thread.shutdown()
+        await asyncio.to_thread(self._files.close)
 
 
 def _load_one(state: StoredState, key: bytes, value: bytes) -> None:

@@ -1,8 +1,8 @@
 """The embedded store: a tree of nodes in memory, optionally with a durable copy on disk.
 
-Operations are applied to the tree at once and in order. An operation returns only when all changes
-so far are durable, so no caller acts on changes that a crash could undo. While one batch of changes
-is being synced, new changes collect in the next batch.
+Operations are applied to the tree at once and in order. An operation returns only when the changes
+that it may have seen are durable, so no caller acts on changes that a crash could undo. The changes
+of one turn of the event loop share a sync.
 
 A store without a copy on disk never yields to the event loop and starts no thread. It is therefore
 deterministic, as the simulator and the tests require.
@@ -33,6 +33,7 @@ from magnetar.errors import (
 from magnetar.runtime.clock import Clock, SystemClock
 from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.callbacks import Callbacks, Watches
+from metadata.paths import is_signal
 from metadata.store import Cancel, Guard, KnownVersion, Record, SessionState, check_path
 from metadata.tree import NO_SESSION, Changes, Node, Tree
 
@@ -211,6 +212,16 @@ class EmbeddedStore:
         await self._wait_durable()
         return outcome
 
+    async def read[T](self, path: str, operation: Callable[[Tree], T]) -> T:
+        """Like `run` for a read of one node, which need not wait for changes of other nodes.
+
+        A read of the root waits for all changes, and thus for their watches.
+        """
+        if self._writing is not None or path in self._touched or path == "/":
+            return await self.run(operation)
+        self._check_open()
+        return operation(self._tree)
+
     async def change(self, operation: Callable[[Tree], Changes]) -> None:
         """Apply a change, and wait until it is durable. Watchers are notified once the change is
         durable.
@@ -220,6 +231,18 @@ class EmbeddedStore:
             self._record(operation(tree))
 
         await self.run(apply)
+
+    async def put(self, path: str, value: bytes, version: int, guard: Guard | None) -> None:
+        """Replace a node's value. A node that only wakes watchers gets no sync of its own.
+
+        A restart may then lower that node's version, but it also fires all watches.
+        """
+        if is_signal(path) and self._batch is None and self._writing is None:
+            self._check_open()
+            self._tree.put(path, value, version, guard)
+            self.watches.changed(path)
+        else:
+            await self.change(lambda tree: tree.put(path, value, version, guard))
 
     def _check_open(self) -> None:
         if self._closed:
@@ -443,7 +466,7 @@ class EmbeddedSession:
 
     async def get(self, path: str) -> Record:
         self._check_session()
-        return await self._store.run(lambda tree: tree.get(path))
+        return await self._store.read(path, lambda tree: tree.get(path))
 
     async def create(self, path: str, value: bytes, *, ephemeral: bool = False) -> int:
         self._check_session()
@@ -453,7 +476,7 @@ class EmbeddedSession:
 
     async def put(self, path: str, value: bytes, version: int, guard: Guard | None = None) -> int:
         self._check_session()
-        await self._store.change(lambda tree: tree.put(path, value, version, guard))
+        await self._store.put(path, value, version, guard)
         return version + 1
 
     async def delete(
@@ -464,7 +487,7 @@ class EmbeddedSession:
 
     async def children(self, path: str) -> list[str]:
         self._check_session()
-        return await self._store.run(lambda tree: tree.children(path))
+        return await self._store.read(path, lambda tree: tree.children(path))
 
     def watch(
         self, path: str, callback: Callable[[], None], known: KnownVersion | None = None

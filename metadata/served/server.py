@@ -282,7 +282,7 @@ class _Connection:
             await store.change(lambda tree: tree.create(path, request.value, owner))
             version = 0
         elif kind is RequestKind.PUT:
-            await store.change(lambda tree: tree.put(path, request.value, version, request.guard))
+            await store.put(path, request.value, version, request.guard)
             version += 1
         elif kind is RequestKind.DELETE:
             expected = None if version == NO_VERSION else version

@@ -15,6 +15,7 @@ from magnetar.runtime.clock import SystemClock
 from magnetar.runtime.disk import DiskFull, OutOfResources
 from metadata.embedded import store as embedded
 from metadata.embedded.store import Batch, EmbeddedStore, StoredState
+from metadata.paths import topic_generation
 from metadata.store import SessionState
 from tests.metadata.waiting import Signal, States
 
@@ -188,6 +189,46 @@ async def test_nobody_sees_what_is_not_durable() -> None:
     backend.gate.release()
     await asyncio.gather(creating, reading)
     await watcher.fired()
+
+
+async def test_a_read_waits_only_for_the_collected_changes_that_it_would_see() -> None:
+    backend = GatedBackend()
+    session = EmbeddedStore(backend, SystemClock()).open_session()
+    backend.gate.release()
+    await session.create("/a/old", b"")
+
+    calls = session.create("/a/new", b""), session.get("/a/new"), session.children("/a")
+    waiting = [asyncio.create_task(call) for call in (*calls, session.get("/"))]
+    other = asyncio.create_task(session.get("/a/old"))
+    await settle()
+
+    assert other.done()
+    assert not any(task.done() for task in waiting)
+    backend.gate.release()
+    await asyncio.gather(*waiting)
+
+
+async def test_a_signal_needs_no_sync_but_does_not_overtake_a_change() -> None:
+    backend, watcher = GatedBackend(), Signal()
+    session = EmbeddedStore(backend, SystemClock()).open_session()
+    backend.gate.release()
+    await session.create(path := topic_generation("t", "n"), b"")
+    session.watch(path, watcher)
+    await session.put(path, b"", 0)
+    await watcher.fired()
+    assert len(backend.batches) == 1
+
+    signalling = asyncio.gather(session.create("/a", b""), session.put(path, b"", 1))
+    await settle()
+
+    assert watcher.count == 1
+    backend.gate.release()
+    await signalling
+
+
+async def settle() -> None:
+    for _ in range(10):
+        await asyncio.sleep(0)
 
 
 async def test_writes_that_come_during_a_sync_share_the_next() -> None:
