@@ -204,8 +204,8 @@ class LedgerChain:
         self.writer: LedgerWriterHandle | None = None
         self.last_ended: EndedLedger | None = None
         """The most recently closed ledger. The topic record may not have its size yet."""
-        self.reserved_id: ReservedId | None = None
-        """An id that was reserved for the next ledger."""
+        self.reserved_ids: list[ReservedId] = []
+        """The id that was reserved for the next ledger, if any. Chains may share the list."""
         self.pending_bytes = 0
         self.stripes = StripeSizer(ledgers.clock, ledgers.limits.max_stripe_entries)
 
@@ -700,7 +700,7 @@ class LedgerChain:
                 return self._ledgers.writer_of(created)
         while self.error is None and not self._close_timed_out:
             self._wake.clear()
-            reserved, self.reserved_id = self.reserved_id, None
+            reserved = self.reserved_ids.pop() if self.reserved_ids else None
             self._placed_among = self._ledgers.writable_bookies
             try:
                 writer = await self._ledgers.create(

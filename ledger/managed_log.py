@@ -221,7 +221,9 @@ class ManagedLog(LogPositions):
         )
         # The old owner may have rolled since the id was reserved.
         if warm.ledger_id is not None and warm.ledger_id.ledger_id > owned.record.last_ledger_id:
-            log._chain.reserved_id = warm.ledger_id
+            log._chain.reserved_ids.append(warm.ledger_id)
+            if not (owned.record.ledgers or owned.record.state_ledgers):
+                log.state.share_reserved_ids(log._chain)  # a subscription may come first
         if warm.being_written and not (owned.record.terminated or owned.record.deleting):
             log._chain.open_ahead()  # while the producers reconnect
         return log

@@ -137,6 +137,10 @@ class StateLog:
         records, self._recovered = self._recovered, []
         return records
 
+    def share_reserved_ids(self, other: LedgerChain) -> None:
+        """Use the other chain's reserved id, if the first state ledger is needed before it."""
+        self._chain.reserved_ids = other.reserved_ids
+
     def append(self, record: bytes, on_done: OnAppended) -> None:
         """Append a record. `on_done` is called as in `ManagedLog.append`."""
         self.size_bytes += len(record)

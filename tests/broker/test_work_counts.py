@@ -74,6 +74,17 @@ async def test_a_thousand_messages_to_a_hundred_partitions(counted):
         assert counts["metadata writes"] == 0
 
 
+async def test_the_first_subscription_of_a_new_topic_uses_the_id_that_the_load_reserved(counted):
+    cluster, counts = counted
+    async with client_of(cluster) as client:
+        await client.subscribe("first", "s")  # the first allocation also advances the counter
+        counts.clear()
+
+        await client.subscribe("orders", "s")
+
+        assert counts["id counter writes"] == 1
+
+
 async def test_a_takeover(counted):
     cluster, counts = counted
     async with client_of(cluster) as client:
