@@ -48,6 +48,8 @@ RELIST_S: Final = 600.0
 """The longest time between two listings of a namespace, in case a notification was lost."""
 RETRY_S: Final = 1.0
 SETTLE_S: Final = 0.25
+COLLECT_S: Final = 0.2
+"""How long changes are collected before they are read, unless a caller waits for them."""
 
 _log = logging.getLogger(__name__)
 
@@ -108,6 +110,8 @@ class TopicInventory:
         self._stale: dict[_Node, None] = {}
         self._unread: set[_Node] = set()
         self._work = asyncio.Event()
+        self._is_awaited = asyncio.Event()
+        self._is_awaited.set()
         self._settled = asyncio.Event()
         self._settled.set()
         self._brokers: tuple[object, ...] = ()
@@ -137,6 +141,8 @@ class TopicInventory:
 
     async def settle(self) -> None:
         """Wait briefly for the reads that are due, so that a recent change is included."""
+        if not self._settled.is_set():
+            self._is_awaited.set()
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
                 await self._settled.wait()
@@ -149,8 +155,12 @@ class TopicInventory:
         try:
             while True:
                 await self._work.wait()
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(COLLECT_S):
+                        await self._is_awaited.wait()
                 await self._read_all()
                 self._work.clear()
+                self._is_awaited.clear()
                 self._settled.set()
         finally:
             stop_following()

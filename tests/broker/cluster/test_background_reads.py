@@ -67,6 +67,25 @@ async def test_topics_with_a_live_owner_are_not_read_again(made, scanner):
     assert await second_reads(other, scan) == []
 
 
+async def test_the_inventory_collects_changes_until_a_list_needs_them(made, monkeypatch):
+    monkeypatch.setattr("broker.service.monitoring.inventory.COLLECT_S", 3_600)
+    monkeypatch.setattr("broker.service.monitoring.inventory.SETTLE_S", 60)
+    monkeypatch.setattr("broker.service.monitoring.inventory.LISTING_PAUSE_FACTOR", 0)
+    node = await made.broker()
+    inventory = node.broker.inventory
+    running = asyncio.create_task(inventory.run())
+    await settle()
+    await inventory.settle()
+    await node.broker.catalog.create_topic(TopicName.parse("new"))
+    await settle(1_000)
+    assert full("new") not in {one.name for one in inventory.topics()}
+
+    await inventory.settle()
+
+    assert full("new") in {one.name for one in inventory.topics()}
+    running.cancel()
+
+
 async def test_kafkas_metadata_is_read_once(node):
     async def describe_all():
         requests = node.broker.by_offset
