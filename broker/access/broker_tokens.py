@@ -13,6 +13,7 @@ from dataclasses import fields
 from typing import Any, Final
 
 import jwt
+from cachetools import LRUCache
 
 from broker.api.requests import Principal
 from magnetar.admin.connection_values import ClientInfo
@@ -28,6 +29,8 @@ BROKER_TOKEN_S: Final = 300
 It is also the largest tolerated clock skew between brokers.
 """
 
+REMEMBERED_TOKENS: Final = 256
+
 _ALGORITHM: Final = "HS256"
 _BROKERS: Final = "magnetar-brokers"
 _CLIENT_FIELDS: Final = tuple(one.name for one in fields(ClientInfo))
@@ -40,6 +43,9 @@ class BrokerTokens:
         self._keys = keys
         self._broker_id = broker_id
         self._clock = clock
+        # A caller's requests within one second have the same token, and PyJWT is slow.
+        self._signed = LRUCache[tuple[bytes, str], str](REMEMBERED_TOKENS)
+        self._verified = LRUCache[str, tuple[bytes, dict[str, Any]]](REMEMBERED_TOKENS)
 
     def header(self, principal: Principal) -> str:
         claims: dict[str, Any] = {
@@ -54,7 +60,10 @@ class BrokerTokens:
             }
             if (client := principal.client) is not None:
                 claims["client"] = {name: getattr(client, name) for name in _CLIENT_FIELDS}
-        return SCHEME + jwt.encode(claims, _derived(self._keys.current), _ALGORITHM)
+        key = self._keys.current
+        if (token := self._signed.get(signed := (key, repr(claims)))) is None:
+            token = self._signed[signed] = jwt.encode(claims, _derived(key), _ALGORITHM)
+        return SCHEME + token
 
     def principal(self, peer: str, header: str) -> Principal | None:
         """Return the principal named by the broker token in an `authorization` header.
@@ -79,15 +88,21 @@ class BrokerTokens:
         )
 
     def _claims(self, token: str) -> dict[str, Any]:
+        if (verified := self._verified.get(token)) is not None:
+            key, claims = verified
+            if key in self._keys.accepted and claims["exp"] * 1000 > self._clock.wall_ms():
+                return claims
         for key in self._keys.accepted:
             with suppress(jwt.InvalidTokenError, UnicodeError):
-                return jwt.decode(
+                claims = jwt.decode(
                     token,
                     _derived(key),
                     algorithms=[_ALGORITHM],
                     issuer=_BROKERS,
                     options={"require": ["exp", "sub"]},
                 )
+                self._verified[token] = key, claims
+                return claims
         raise Unauthorized(
             "invalid broker token: it is from another cluster, or the brokers' clocks differ by"
             f" more than {BROKER_TOKEN_S // 60} minutes"
