@@ -41,6 +41,7 @@ def as_stream(handler: Callable[[bytes, Context], Awaitable[bytes]]) -> Handler:
 
     async def serve(frames: AsyncIterator[bytes], context: Context) -> None:
         await context.write(await handler(await anext(frames, b""), context))
+        context.substream.close()  # in the reply's frame, so that neither side needs another
 
     return serve
 
