@@ -7,7 +7,7 @@ from typing import Any
 
 from magnetar.entry import Attribute, EntryView
 from magnetar.errors import InvalidArgument, InvalidPayload
-from magnetar.message_id import MessageId, stored_id
+from magnetar.message_id import MessageId, new_message_id, stored_id
 from magnetar.schedule_key import SCHEDULE_KEY_PROPERTY, SCHEDULED_AS_PROPERTY
 from magnetar.scheduled_id import ScheduledId
 from magnetar.schema import BytesSchema, Schema, decoded
@@ -192,7 +192,7 @@ class Message[Value = Any]:
     def message_id(self) -> MessageId:
         """The message's id."""
         entry = self.entry
-        found = MessageId(entry.partition, entry.ledger_id, entry.entry_id, self.index)
+        found = new_message_id(entry.partition, entry.ledger_id, entry.entry_id, self.index)
         if entry.cluster:
             object.__setattr__(found, "_cluster", entry.cluster)
         return delivered_id(found, entry.epoch, entry.appended_ms)

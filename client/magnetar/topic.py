@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import NamedTuple
 
 from magnetar.abridge import quoted
@@ -35,6 +36,7 @@ class TopicName:
     local: str
 
     @classmethod
+    @lru_cache(maxsize=1_024)
     def parse(cls, text: str) -> TopicName:
         """Parse a topic name.
 

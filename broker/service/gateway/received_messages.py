@@ -8,13 +8,13 @@ from operator import attrgetter
 from typing import Any, Final
 
 from broker.service.gateway.values import ReceivedMessage
-from magnetar.entry.layout import Flag
+from magnetar.entry.layout import COLUMNS, Flag
 from magnetar.message import Message, ReceivedEntry
 from magnetar.message_id import MessageId
 
 MESSAGE_OVERHEAD_BYTES: Final = 128
 """About the size of a received message's ids and times."""
-_TEXTS: Final = Flag.PARTITION_KEYS | Flag.ORDERING_KEYS | Flag.TAGS | Flag.PROPERTIES
+_COLUMNS: Final = {column.flag: column for column in COLUMNS}
 
 
 def first_that_fit(
@@ -26,11 +26,10 @@ def first_that_fit(
     """
     kept: list[ReceivedMessage] = []
     for entry, of_entry in groupby(messages, attrgetter("entry")):
-        has_texts = entry.view.header.flags & _TEXTS
-        for one in _converted(entry, list(of_entry), ack_ids_of(entry)):
-            max_bytes -= MESSAGE_OVERHEAD_BYTES + len(one.ack_id) + len(one.payload)
-            if has_texts:
-                max_bytes -= _text_bytes(one)
+        ack_ids = ack_ids_of(entry)
+        overhead_bytes = MESSAGE_OVERHEAD_BYTES + len(ack_ids[0])
+        for one in _converted(entry, list(of_entry), ack_ids):
+            max_bytes -= overhead_bytes + len(one.payload) + _text_bytes(one)
             if kept and max_bytes < 0:
                 return kept
             kept.append(one)
@@ -38,34 +37,41 @@ def first_that_fit(
 
 
 def _text_bytes(message: ReceivedMessage) -> int:
-    texts = message.key, message.ordering_key, message.tag, message.schedule_key
-    properties = message.properties
-    return len("".join((*filter(None, texts), *properties, *properties.values())).encode())
+    text = f"{message.key or ''}{message.ordering_key or ''}{message.tag or ''}"
+    if message.properties or message.schedule_key:
+        properties = message.properties
+        text = "".join((text, message.schedule_key or "", *properties, *properties.values()))
+    return len(text.encode())
 
 
 def _converted(
     entry: ReceivedEntry, messages: Sequence[Message], ack_ids: Sequence[str]
 ) -> Iterator[ReceivedMessage]:
-    header, indexes = entry.view.header, entry.indexes
+    view, indexes = entry.view, entry.indexes
+    flags = view.header.flags
 
-    def column(flag: int, name: str, default: object = None) -> Iterable[Any]:
-        return map(attrgetter(name), messages) if header.flags & flag else repeat(default)
+    def stored(flag: int) -> Iterable[Any]:
+        column = _COLUMNS[flag]
+        return view.values(column, indexes) if flags & flag else repeat(column.default)
+
+    def derived(flag: int, name: str, default: object) -> Iterable[Any]:
+        return map(attrgetter(name), messages) if flags & flag else repeat(default)
 
     whole_entry = MessageId(entry.partition, entry.ledger_id, entry.entry_id, -1)
     id_prefix = str(whole_entry).removesuffix("-1")
-    return map(
-        ReceivedMessage,
+    fields = zip(
         ack_ids,
         [f"{id_prefix}{index}" for index in indexes],
-        map(entry.view.payload, indexes),
-        column(Flag.PARTITION_KEYS, "partition_key"),
-        column(Flag.ORDERING_KEYS, "ordering_key"),
-        column(Flag.PROPERTIES, "properties", {}),
-        column(Flag.TAGS, "tag"),
-        column(Flag.PROPERTIES, "schedule_key"),
-        column(Flag.PROVENANCE, "publish_timestamp", header.publish_time_ms),
-        column(Flag.EVENT_TIMES, "event_timestamp", 0),
+        view.payloads() if len(indexes) == view.count else map(view.payload, indexes),
+        stored(Flag.PARTITION_KEYS),
+        stored(Flag.ORDERING_KEYS),
+        derived(Flag.PROPERTIES, "properties", {}),
+        stored(Flag.TAGS),
+        derived(Flag.PROPERTIES, "schedule_key", None),
+        derived(Flag.PROVENANCE, "publish_timestamp", view.header.publish_time_ms),
+        stored(Flag.EVENT_TIMES),
         repeat(entry.redelivery_count),
-        column(Flag.PRIORITIES, "priority", 0),
+        stored(Flag.PRIORITIES),
         map(entry.first_offset.__add__, indexes),
     )
+    return map(ReceivedMessage._make, fields)

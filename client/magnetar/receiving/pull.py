@@ -7,8 +7,10 @@ by any process, even after the pulling process has exited.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from itertools import groupby
 from typing import Any
 
 from magnetar.concurrency.cancellations import cancellations
@@ -419,11 +421,20 @@ class PullConsumer[Value = Any](Closable):
 
     async def _settle(self, messages: Messages, add: AddMessage) -> None:
         self._check_open()
-        settlement: dict[PullLog, Settlement] = {}
+        settlements: defaultdict[PullLog, Settlement] = defaultdict(Settlement)
         given = [messages] if isinstance(messages, Message | MessageId) else messages
-        for message in given:
-            add(settlement.setdefault(await self._log_of(message), Settlement()), message)
-        await all_done(log.settle(one) for log, one in settlement.items())
+        for _, of_entry in groupby(given, _entry_of):
+            first, *others = of_entry
+            settlement = settlements[await self._log_of(first)]
+            for message in (first, *others):
+                add(settlement, message)
+        settling = [log.settle(one) for log, one in settlements.items()]
+        await (settling[0] if len(settling) == 1 else all_done(settling))
+
+
+def _entry_of(message: Message | MessageId) -> object:
+    """Return a value that is equal for messages that need the same check and the same log."""
+    return message.entry if isinstance(message, Message) else message
 
 
 def check_lease(lease_ms: int) -> None:

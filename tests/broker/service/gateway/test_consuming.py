@@ -70,6 +70,40 @@ async def test_requests_share_one_call():
         assert (streams, settles) == (1, 0)
 
 
+async def test_a_request_to_another_broker_takes_one_frame_each_way():
+    async with pair() as two:
+        await two.create()
+        await two.far.publish(*[b""] * 6)
+        await two.far.settle(await two.far.receive(max_messages=1))
+        [call] = two.far.node.gateway.consumers._connections._multiplexed._newest.values()
+        before = call.stream.frames_read, call.multiplexer.sent_frames
+
+        for _ in range(5):
+            await two.far.settle(await two.far.receive(max_messages=1))
+
+        after = call.stream.frames_read, call.multiplexer.sent_frames
+        assert after[0] - before[0] <= 11 and after[1] - before[1] <= 11  # with a keep-alive
+
+
+@pytest.mark.parametrize("count", [1, 3, 100])
+async def test_each_message_of_a_cut_batch_keeps_its_own_fields(count):
+    async with pair() as two:
+        await two.create()
+        fields = [
+            {"payload": b"x" * n}
+            | ({"key": f"ö{n}", "priority": n, "properties": {"n": str(n)}} if n % 2 else {})
+            | ({"tag": f"t{n}", "ordering_key": f"o{n}", "event_time_ms": n} if n % 3 else {})
+            for n in range(8)
+        ]
+        sent = await two.near.publish(*fields)
+
+        got = await two.near.receive_all(8, max_messages=count)
+
+        for offset, (one, given, result) in enumerate(zip(got, fields, sent, strict=True)):
+            ids = {"ack_id": one.ack_id, "message_id": result.message_id, "offset": offset}
+            assert one == pb.ReceivedMessage(**given, **ids, publish_time_ms=one.publish_time_ms)
+
+
 @PARTITIONS
 async def test_concurrent_long_polls_each_get_a_message(partitions):
     async with pair() as two:
