@@ -59,7 +59,8 @@ async def _call_each(
     for topic, owner in owners.items():
         by_owner.setdefault(owner, []).append(topic)
         failures.pop(topic, None)
-    await all_done(call_one(*pair) for pair in by_owner.items())
+    calls = [call_one(*pair) for pair in by_owner.items()]
+    await (calls[0] if len(calls) == 1 else all_done(calls))  # one call needs no task
 
 
 def _is_unanswered(error: Exception) -> bool:

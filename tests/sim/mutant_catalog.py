@@ -1742,6 +1742,36 @@ CATALOG: tuple[Mutant, ...] = (
         workload="transactions",
     ),
     _mutant(
+        "txn_added_before_stored",
+        "X1: a client goes on although the coordinator has not stored the participant",
+        (
+            "broker/features/transactions/coordinator.py",
+            "        if write is not None:\n            await succeeded(write)\n",
+            "",
+        ),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_joined_before_begun",
+        "X1: a Kafka producer's batches enter a transaction that its coordinator has lost",
+        (
+            "broker/features/transactions/coordinator.py",
+            " or (transaction.info.transactional_id and not transaction.is_durable):",
+            ":",
+        ),
+        workload="transactions",
+    ),
+    _mutant(
+        "txn_finished_after_the_next",
+        "X7: the end of a transactional id's transaction is stored after its next has begun",
+        (
+            "broker/features/transactions/coordinator.py",
+            "        self.write_finished()  # a transactional id's",
+            "        # a transactional id's",
+        ),
+        workload="transactions",
+    ),
+    _mutant(
         "txn_join_not_stored",
         "X1: a participant's next owner does not know the transaction, and hides its messages",
         (

@@ -37,6 +37,10 @@ TESTS = {
     "::test_a_run_stays_while_it_hides_an_older_message_of_a_key",
     "schedule_trimmed_by_its_end": "tests/broker/topic/schedule/test_recover.py"
     "::test_a_closed_ledger_of_the_schedule_stays_while_its_messages_wait",
+    "txn_added_before_stored": "tests/broker/features/transactions/test_writes.py"
+    "::test_a_client_waits_for_both_writes[coordinator]",
+    "txn_joined_before_begun": "tests/broker/features/transactions/test_writes.py"
+    "::test_a_transactional_id_opens_nothing_until_its_beginning_is_durable",
     "unindexed_group_seen_as_its_first_entry": "tests/bookie/test_late_index.py"
     "::test_R24_reads_fences_and_conflict_checks_see_unindexed_entries",
     "rollout_discards_other_filter": "tests/broker/topic/subscriptions/test_filter_rollout.py"

@@ -73,9 +73,11 @@ class StepResult(NamedTuple):
     status: Status = Status.OPEN
     """For FORCE_ABORT, the status before the step."""
     begun_ms: int = 0
-    """This and the rest are set for DESCRIBE."""
+    """This and the next two are set for DESCRIBE."""
     timeout_ms: int = 0
     uses: Sequence[Use] = ()
+    added: bool = False
+    """For BEGIN, whether the transaction is open in the step's participants."""
 
 
 Route = Callable[[Step, Sequence[str]], Awaitable[Mapping[str, StepResult | MagnetarError]]]

@@ -22,7 +22,7 @@ from broker.features.transactions.records import (
 )
 from broker.features.transactions.store import TransactionStore, Unfinished, added
 from broker.topic.log.topic_log import TopicLog
-from broker.topic.on_done import OnDone, done
+from broker.topic.on_done import OnDone, Outcome, started, succeeded
 from broker.topic.state.state_records import StateRecord
 from magnetar.errors import (
     InvalidArgument,
@@ -42,6 +42,8 @@ from serverlib.runtime.cycles import free_when_unused
 
 WAIT_S: Final = 3.0
 """How long a request waits for participants whose owners do not respond."""
+FINISHED_DELAY_S: Final = 0.1
+"""How long the record of a finished transaction waits for another one, to share its sync."""
 FIRST_RETRY_S: Final = 0.02
 MAX_RETRY_S: Final = 1.0
 NO_SUCH_TOPIC: Final = (TopicNotFound, ResourceNotFound, InvalidArgument, NotSupported)
@@ -87,6 +89,8 @@ class TransactionCoordinator:
         self._write_record = write
         self._timers: dict[int, asyncio.TimerHandle] = {}
         self._finishing: dict[int, asyncio.Task[None]] = {}
+        self._unwritten: list[TransactionFinished] = []
+        self._write_timer: asyncio.TimerHandle | None = None
         store.forget_outcomes(context.limits.max_outcomes)
         for transaction in store.unfinished.values():
             if transaction.status is not Status.OPEN:
@@ -119,23 +123,51 @@ class TransactionCoordinator:
 
     async def confirm(self) -> None:
         """Wait until all records so far are durable. This fails if the topic has a new owner."""
+        self.write_finished()
         await self._host.write_checkpoint()
 
     def write(self, records: Sequence[CoordinatorRecord], on_done: OnDone = lambda _: None) -> None:
         """Apply records now, and append them. `on_done` gets the result of the last write."""
+        self.write_finished()  # a transactional id's next transaction must follow its last (X7)
         for record in records:  # all at once, because a snapshot replaces the earlier records
             self.store.apply(record)
             self._write_record(record, on_done if record is records[-1] else lambda _error: None)
 
+    def _note_finished(self, record: TransactionFinished) -> None:
+        """Apply the record now, and write it soon. If it is lost, the decision is sent again."""
+        self.store.apply(record)
+        self.store.forget_outcomes(self.context.limits.max_outcomes)
+        self._unwritten.append(record)
+        if self._write_timer is None:
+            loop = asyncio.get_running_loop()
+            self._write_timer = loop.call_later(FINISHED_DELAY_S, self.write_finished)
+
+    def write_finished(self) -> None:
+        """Append the records of finished transactions that wait for another write."""
+        if self._write_timer is not None:
+            self._write_timer.cancel()
+            records, self._unwritten, self._write_timer = self._unwritten, [], None
+            for record in records:
+                self._write_record(record, lambda _error: None)
+
     # --- transactions without a transactional id
 
-    async def begin(self, role: str, timeout_ms: int) -> int:
-        """Open a transaction that only `role` may use, and return its id."""
+    async def begin(self, role: str, timeout_ms: int, topics: Sequence[str] = ()) -> StepResult:
+        """Open a transaction that only `role` may use, and try to add participants to it.
+
+        A participant's error is left for `add` to report, because a repeat of this request would
+        begin another transaction, and the client needs the id to abort this one.
+        """
         async with self.request():
             self.check_timeout(timeout_ms)
             begun = self.start(TransactionInfo(role=role, timeout_ms=timeout_ms))
+            if topics:
+                with suppress(MagnetarError, TimeoutError):
+                    async with asyncio.timeout(WAIT_S):
+                        await self.join(begun, topics)
+                    return StepResult(begun.info.transaction_id, added=True)
             await self.confirm()
-            return begun.info.transaction_id
+            return StepResult(begun.info.transaction_id)
 
     async def add(
         self, transaction_id: int, role: str, topics: Sequence[str], uses: Sequence[Use] = ()
@@ -209,7 +241,7 @@ class TransactionCoordinator:
     async def join(
         self, transaction: Unfinished, topics: Sequence[str], uses: Sequence[Use] = ()
     ) -> None:
-        """Store participants, and only then open the transaction at each of them (X1)."""
+        """Store participants, and meanwhile open the transaction at each of them (X1)."""
         _check_status(transaction, Status.OPEN)
         new = [one for one in dict.fromkeys(topics) if one not in transaction.participants]
         self.check_size(len(transaction.participants) + len(new))
@@ -219,12 +251,22 @@ class TransactionCoordinator:
         ]
         self.check_size(len(transaction.uses) + len(noted))
         records: list[CoordinatorRecord] = [*added(number, new), *noted]
-        await (done(partial(self.write, records)) if records else self.confirm())
+        write = started(partial(self.write, records)) if records else None
+        # A Kafka producer's batches name no id, so they could enter a transaction that was lost.
+        if write is None or (transaction.info.transactional_id and not transaction.is_durable):
+            await self._stored(write)
         results = await self.context.route(Step(Action.JOIN, transaction.info), topics)
+        if write is not None:
+            await succeeded(write)
+        transaction.is_durable = True
         _check_status(transaction, Status.OPEN)
         for result in results.values():
             if isinstance(result, MagnetarError):
                 raise result
+
+    async def _stored(self, write: Outcome | None) -> None:
+        """Wait for a write. Without one, confirm the earlier records."""
+        await (self.confirm() if write is None else succeeded(write))
 
     async def decide_and_wait(self, transaction: Unfinished, status: Status) -> None:
         """Decide an open transaction, and wait up to `WAIT_S` for its participants.
@@ -243,10 +285,10 @@ class TransactionCoordinator:
         transaction_id, counters = transaction.info.transaction_id, self.context.counters
         if (timer := self._timers.pop(transaction_id, None)) is not None:
             timer.cancel()
-        self.write([TransactionDecided(transaction_id, status)])
+        write = started(partial(self.write, [TransactionDecided(transaction_id, status)]))
         counters.committed += status is Status.COMMITTED
         counters.aborted += status is Status.ABORTED
-        self._start_finishing(transaction)
+        self._start_finishing(transaction, write)
 
     async def finished(self, transaction: Unfinished) -> bool:
         """Wait up to `WAIT_S`, and return whether all participants have stored the decision."""
@@ -307,19 +349,18 @@ class TransactionCoordinator:
             self.write([fenced])
         self.decide(transaction, Status.ABORTED)
 
-    def _start_finishing(self, transaction: Unfinished) -> None:
+    def _start_finishing(self, transaction: Unfinished, decision: Outcome | None = None) -> None:
         self._finishing[transaction.info.transaction_id] = asyncio.get_running_loop().create_task(
-            self._finish(transaction), name="finish a transaction"
+            self._finish(transaction, decision), name="finish a transaction"
         )
 
-    async def _finish(self, transaction: Unfinished) -> None:
+    async def _finish(self, transaction: Unfinished, decision: Outcome | None) -> None:
         transaction_id = transaction.info.transaction_id
         try:
             with suppress(MagnetarError):  # the topic is closing, and its next owner continues
-                await self.confirm()  # participants learn only a durable decision (X3)
+                await self._stored(decision)  # participants learn only a durable decision (X3)
                 await self._tell_participants(transaction)
-                self.write([TransactionFinished(transaction_id, transaction.status)])
-                self.store.forget_outcomes(self.context.limits.max_outcomes)
+                self._note_finished(TransactionFinished(transaction_id, transaction.status))
         finally:
             del self._finishing[transaction_id]
 
@@ -340,6 +381,8 @@ class TransactionCoordinator:
 
     def close(self) -> None:
         """Cancel all timers and tasks. The topic's next owner continues the transactions."""
+        if self._write_timer is not None:
+            self._write_timer.cancel()
         for timer in self._timers.values():
             timer.cancel()
         for task in self._finishing.values():

@@ -94,6 +94,10 @@ class Transactions(TopicFeature):
         for producer in self.store.producers.values():
             yield producer.used_ms + retention_ms
 
+    async def hand_off(self) -> None:
+        if self._coordinator is not None:
+            self._coordinator.write_finished()
+
     def close(self, error: MagnetarError) -> None:
         for one in (self._participant, self._coordinator):
             if one is not None:

@@ -65,9 +65,16 @@ class TransactionRequests:
 
     async def begin(self, principal: Principal, topic: str, timeout_ms: int) -> TransactionHandle:
         """Begin a transaction whose coordinator is in the namespace of this topic."""
+        return (await self.begin_and_add(principal, topic, timeout_ms, ()))[0]
+
+    async def begin_and_add(
+        self, principal: Principal, topic: str, timeout_ms: int, topics: Sequence[str]
+    ) -> tuple[TransactionHandle, bool]:
+        """Like `begin`. Also return whether it has added `topics`. If not, call `add` for them."""
         resource = Resource.of(TopicName.parse(topic))
         await self._authorize(principal, LOOKUP, resource)
-        return await self._begin(principal, resource, timeout_ms)
+        names = await self._participants(principal, topics)
+        return await self._begin(principal, resource, timeout_ms, names)
 
     async def begin_without_topic(self, principal: Principal, timeout_ms: int) -> TransactionHandle:
         """Begin a transaction of any role in `PULSAR_NAMESPACE`, which is created on first use."""
@@ -75,7 +82,7 @@ class TransactionRequests:
         check_timeout(timeout_ms, self._context.settings.transactions.max_timeout_ms)
         namespace = Resource.named(namespace=PULSAR_NAMESPACE)
         await self._context.catalog.obtain_namespace(namespace.tenant, namespace.namespace)
-        return await self._begin(principal, namespace, timeout_ms)
+        return (await self._begin(principal, namespace, timeout_ms, ()))[0]
 
     async def pulsar_endpoint(self, principal: Principal) -> str:
         """Return the gRPC address of a broker that serves Pulsar's clients, preferably this one."""
@@ -85,12 +92,13 @@ class TransactionRequests:
         return str(next((x for x in brokers if PULSAR in x.more_addresses), brokers[0]).address)
 
     async def _begin(
-        self, principal: Principal, namespace: Resource, timeout_ms: int
-    ) -> TransactionHandle:
+        self, principal: Principal, namespace: Resource, timeout_ms: int, topics: Sequence[str]
+    ) -> tuple[TransactionHandle, bool]:
         name = _coordinator(namespace, _hash(self._context.membership.me().broker_id))
         info = TransactionInfo(role=principal.role, timeout_ms=max(timeout_ms, 0))
-        result = await self._ask(name, Step(Action.BEGIN, info))
-        return TransactionHandle(f"{name.tenant}/{name.namespace}", result.transaction_id)
+        result = await self._ask(name, Step(Action.BEGIN, info, topics))
+        handle = TransactionHandle(f"{name.tenant}/{name.namespace}", result.transaction_id)
+        return handle, result.added
 
     async def add(
         self, principal: Principal, transaction: TransactionHandle, topics: Sequence[str]

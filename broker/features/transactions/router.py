@@ -73,7 +73,8 @@ class TransactionRouter:
 
         with suppress(TimeoutError):
             async with asyncio.timeout(_timeout_s(step)):
-                await all_done(work() for _ in range(min(len(results), MAX_CONCURRENT)))
+                count = min(len(results), MAX_CONCURRENT)
+                await (work() if count == 1 else all_done(work() for _ in range(count)))
         return results
 
     async def _apply(self, step: Step, name: TopicName) -> StepResult:
@@ -84,9 +85,8 @@ class TransactionRouter:
         status = Status.COMMITTED if action in (Action.COMMIT, Action.APPLY) else Status.ABORTED
         match action:
             case Action.BEGIN:
-                return StepResult(
-                    await feature.open_coordinator().begin(info.role, info.timeout_ms)
-                )
+                coordinator = feature.open_coordinator()
+                return await coordinator.begin(info.role, info.timeout_ms, step.participants)
             case Action.ADD:
                 await feature.open_coordinator().add(
                     info.transaction_id, info.role, step.participants, step.uses

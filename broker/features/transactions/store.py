@@ -35,6 +35,8 @@ class Unfinished:
     participants: dict[str, None] = field(default_factory=dict)
     status: Status = Status.OPEN
     uses: dict[Use, None] = field(default_factory=dict)
+    is_durable: bool = False
+    """Whether this owner has seen a write succeed after the transaction's beginning."""
 
 
 class TransactionStore:

@@ -60,9 +60,11 @@ class TransactionService:
     async def _begin(
         self, principal: Principal, request: pb.BeginTransactionRequest, _context: Context
     ) -> bytes:
-        handle = await self._broker.transactions.begin(principal, request.topic, request.timeout_ms)
+        handle, added = await self._broker.transactions.begin_and_add(
+            principal, request.topic, request.timeout_ms, request.topics
+        )
         return pb.TransactionReply(
-            namespace=handle.namespace, transaction_id=handle.transaction_id
+            namespace=handle.namespace, transaction_id=handle.transaction_id, added=added
         ).SerializeToString()
 
     async def _add(

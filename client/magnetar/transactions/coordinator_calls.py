@@ -26,16 +26,18 @@ class CoordinatorCalls:
         self._namespace = ""
         self.transaction_id = 0
 
-    async def begin(self, topic: str, timeout_ms: int) -> None:
-        """Begin the transaction in the topic's namespace, and set `transaction_id`.
+    async def begin(self, topics: Sequence[str], timeout_ms: int) -> bool:
+        """Begin the transaction in the first topic's namespace, and set `transaction_id`.
 
-        If a response is lost, an empty transaction remains until its timeout.
+        Return whether it is also open in the topics. If a response is lost, an empty transaction
+        remains until its timeout.
         """
-        name = TopicName.parse(topic)
+        name = TopicName.parse(topics[0])
         self._addresses = self._connections.sites.addresses_for(f"{name.tenant}/{name.namespace}")
-        request = pb.BeginTransactionRequest(topic=topic, timeout_ms=timeout_ms)
+        request = pb.BeginTransactionRequest(topic=topics[0], timeout_ms=timeout_ms, topics=topics)
         reply = await self._call("BeginTransaction", request)
         self._namespace, self.transaction_id = reply.namespace, reply.transaction_id
+        return reply.added
 
     async def add(self, topics: Sequence[str]) -> None:
         """Open the transaction in these topics or partitions."""

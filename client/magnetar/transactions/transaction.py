@@ -204,17 +204,17 @@ class Transaction:
     async def _add(self) -> None:
         calls = self._calls
         while self._unadded and self._aborting is None:
-            added: list[Participant] = []
+            added = self._unadded[:MAX_TOPICS_PER_REQUEST]
+            topics = [one.topic for one in added]
             try:
-                if not calls.transaction_id:
-                    await calls.begin(self._unadded[0].topic, round(self._timeout_s * 1000))
+                if calls.transaction_id:
+                    await calls.add(topics)
+                elif not await calls.begin(topics, round(self._timeout_s * 1000)):
                     continue
-                added = self._unadded[:MAX_TOPICS_PER_REQUEST]
-                del self._unadded[:MAX_TOPICS_PER_REQUEST]
-                await calls.add([one.topic for one in added])
             except Exception as error:  # a source of credentials may raise anything
                 self._fail(error)
                 return
+            del self._unadded[: len(added)]
             for participant in added:
                 participant.transaction_id = calls.transaction_id
                 participant.changed()

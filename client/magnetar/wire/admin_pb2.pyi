@@ -9323,12 +9323,15 @@ class TransactionStepResult(_message.Message):
     BEGUN_MS_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     USES_FIELD_NUMBER: _builtins.int
+    ADDED_FIELD_NUMBER: _builtins.int
     transaction_id: _builtins.int
     status: _builtins.int
     """0 for open, 1 for committed, 2 for aborted."""
     begun_ms: _builtins.int
-    """This and the rest are set for the action "describe"."""
+    """This and the next two are set for the action "describe"."""
     timeout_ms: _builtins.int
+    added: _builtins.bool
+    """For the action "begin": the transaction is open in the participants."""
     @_builtins.property
     def error(self) -> _broker_pb2.Error: ...
     @_builtins.property
@@ -9342,10 +9345,11 @@ class TransactionStepResult(_message.Message):
         begun_ms: _builtins.int = ...,
         timeout_ms: _builtins.int = ...,
         uses: _abc.Iterable[Global___TransactionUse] | None = ...,
+        added: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begun_ms", b"begun_ms", "error", b"error", "status", b"status", "timeout_ms", b"timeout_ms", "transaction_id", b"transaction_id", "uses", b"uses"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "begun_ms", b"begun_ms", "error", b"error", "status", b"status", "timeout_ms", b"timeout_ms", "transaction_id", b"transaction_id", "uses", b"uses"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

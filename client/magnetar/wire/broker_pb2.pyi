@@ -2292,19 +2292,25 @@ class BeginTransactionRequest(_message.Message):
 
     TOPIC_FIELD_NUMBER: _builtins.int
     TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    TOPICS_FIELD_NUMBER: _builtins.int
     topic: _builtins.str
     """The coordinator is in this topic's namespace."""
     timeout_ms: _builtins.int
     """The transaction is aborted unless it ends within this time."""
+    @_builtins.property
+    def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """To add at once, as by AddToTransaction. See TransactionReply.added."""
+
     def __init__(
         self,
         *,
         topic: _builtins.str = ...,
         timeout_ms: _builtins.int = ...,
+        topics: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["timeout_ms", b"timeout_ms", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["timeout_ms", b"timeout_ms", "topic", b"topic", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2413,9 +2419,12 @@ class TransactionReply(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     NAMESPACE_FIELD_NUMBER: _builtins.int
     TRANSACTION_ID_FIELD_NUMBER: _builtins.int
+    ADDED_FIELD_NUMBER: _builtins.int
     namespace: _builtins.str
     """Only for BeginTransaction: the values for the later requests. A batch's header has the id too."""
     transaction_id: _builtins.int
+    added: _builtins.bool
+    """If false, the request's `topics` still need AddToTransaction."""
     @_builtins.property
     def error(self) -> Global___Error: ...
     def __init__(
@@ -2424,10 +2433,11 @@ class TransactionReply(_message.Message):
         error: Global___Error | None = ...,
         namespace: _builtins.str = ...,
         transaction_id: _builtins.int = ...,
+        added: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "namespace", b"namespace", "transaction_id", b"transaction_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["added", b"added", "error", b"error", "namespace", b"namespace", "transaction_id", b"transaction_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from broker.features.transactions.coordinator import TransactionCoordinator
 from broker.protocols.rpc.transaction_service import TransactionService
 from magnetar import Client, CompressionType, MessageId, ProducerInterceptor
 from magnetar.errors import (
@@ -207,7 +208,8 @@ async def test_a_resize_moves_pending_messages_within_their_transaction(
     async with client.transaction() as transaction:
         traffic.queue(2, transaction=transaction)
         await traffic.producer.flush()
-        before_call(monkeypatch, "AddToTransaction", lambda _call: resized.wait())
+        for method in ("BeginTransaction", "AddToTransaction"):
+            before_call(monkeypatch, method, lambda _call: resized.wait())
         Traffic(traffic.producer).queue(50, transaction=aborted)
         traffic.queue(100, transaction=transaction)
         await cluster.resize(sizes[1])
@@ -279,3 +281,23 @@ async def test_a_broker_without_transactions_gets_none_of_their_messages(monkeyp
         await producer.flush()
         assert isinstance(ticket.error, NotSupported)
         assert await delivered(cluster.client) == [b"plain"]
+
+
+@pytest.mark.parametrize("adds_at_once", [True, False], ids=["this release", "0.6"])
+async def test_the_first_topics_need_a_call_only_if_the_coordinator_has_not_added_them(
+    cluster, monkeypatch, adds_at_once
+):
+    begin, adds = TransactionCoordinator.begin, []
+    if not adds_at_once:
+        monkeypatch.setattr(TransactionCoordinator, "begin", lambda *given: begin(*given[:3]))
+
+    async def count(call):
+        adds.append(call)
+
+    before_call(monkeypatch, "AddToTransaction", count)
+    producer = await cluster.client.create_producer("out")
+    async with cluster.client.transaction() as transaction:
+        producer.send(b"a", transaction=transaction)
+
+    assert len(adds) == (not adds_at_once)
+    assert await delivered(cluster.client) == [b"a"]

@@ -155,10 +155,12 @@ class Writer(Client):
     async def run(self, transaction: Transaction, topics: list[str], fill) -> None:
         """Run a transaction in these topics. `fill(handle)` publishes and acknowledges."""
         timeout_ms = 5_000 if self.world.healed else self.random.choice((150, 1_000, 1_500))
-        handle = await self.ask(lambda x: x.begin(SYSTEM, TOPIC, timeout_ms))
+        steps = [[one] for one in topics] if self.happens(0.5) else [topics]
+        first = [] if self.happens(0.4) else steps[0]
+        handle, added = await self.ask(lambda x: x.begin_and_add(SYSTEM, TOPIC, timeout_ms, first))
         self.history.by_id[handle.transaction_id] = transaction
         try:
-            for some in [[one] for one in topics] if self.happens(0.5) else [topics]:
+            for some in steps[added:]:
                 await self._add(transaction, handle, some)
             await fill(handle)
         except MagnetarError:

@@ -79,7 +79,12 @@ async def send_step(
         topic: to_exception(one.error)
         if one.HasField("error")
         else StepResult(
-            one.transaction_id, Status(one.status), one.begun_ms, one.timeout_ms, _uses(one.uses)
+            one.transaction_id,
+            Status(one.status),
+            one.begun_ms,
+            one.timeout_ms,
+            _uses(one.uses),
+            one.added,
         )
         for topic, one in zip(topics, reply.results, strict=True)
     }

@@ -47,12 +47,8 @@ async def former_and_next(nodes, name: str):
 async def test_a_former_coordinator_does_not_call_an_unknown_transaction_aborted(nodes):
     name = (await Transaction.begin(nodes[0])).coordinator
     former, following = await former_and_next(nodes, name)
-    number = (
-        await (await following.topic(name))
-        .features.open(Transactions)
-        .open_coordinator()
-        .begin("", 600_000)
-    )
+    coordinator = (await following.topic(name)).features.open(Transactions).open_coordinator()
+    number = (await coordinator.begin("", 600_000)).transaction_id
 
     with pytest.raises(MagnetarError):
         await former.features.open(Transactions).open_coordinator().status_of(number)
@@ -80,8 +76,8 @@ async def test_a_commit_has_no_effect_until_it_is_durable(nodes, monkeypatch, wh
         held.append(partial(original, *arguments))
 
     with monkeypatch.context() as patch:
-        patch.setattr(topic.state, "checkpoint", partial(hold, topic.state.checkpoint))
-        patch.setattr(topic, "write_state", partial(hold, topic.write_state))
+        state = topic.log.managed.state
+        patch.setattr(state, "append", partial(hold, state.append))
         commit = asyncio.create_task(transaction.commit())
         await eventually(lambda: bool(held) or commit.done())
         await settle()
